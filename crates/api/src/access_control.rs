@@ -54,6 +54,15 @@ impl Caller {
     }
 }
 
+/// The objects that a request names in its path, or as the `node` of its body.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NamedObjects {
+    /// The name or id of a volume, which may be that of a named snapshot.
+    pub volume: Option<String>,
+    /// The name of a node.
+    pub node: Option<String>,
+}
+
 /// A request, as the audit log records it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditEvent {
@@ -108,6 +117,7 @@ pub trait AccessControl: Send + Sync + 'static {
         &self,
         error: ErrorBody,
         _dependencies: &'static [Dependency],
+        _named: NamedObjects,
         _role: Role,
     ) -> GuardFuture<'_, ErrorBody> {
         Box::pin(async { error })

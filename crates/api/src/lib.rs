@@ -17,7 +17,7 @@ pub mod standby;
 pub mod types;
 
 pub use access_control::{
-    AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin,
+    AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, NamedObjects, RequestOrigin,
 };
 pub use operation::ServiceFuture;
 pub use operations::{

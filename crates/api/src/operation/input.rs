@@ -30,6 +30,18 @@ impl Call<'_> {
             .filter_map(|(name, value)| Some((name.strip_prefix('{')?.strip_suffix('}')?, value)))
     }
 
+    pub(crate) fn named(&self) -> crate::NamedObjects {
+        let volume = ["name", "volume", "snapshot"].iter().find_map(|it| self.segment(it).ok());
+        let in_body = || {
+            let body: serde_json::Value = serde_json::from_slice(self.body).ok()?;
+            body["node"].as_str().map(str::to_owned)
+        };
+        crate::NamedObjects {
+            volume: volume.and_then(|it| it.split('@').next().map(str::to_owned)),
+            node: self.segment("node").ok().or_else(in_body),
+        }
+    }
+
     pub(crate) fn segment(&self, name: &str) -> Result<String, ErrorBody> {
         let value = self.parameters().find(|(declared, _)| *declared == name);
         let value = value.and_then(|(_, value)| percent_decode_str(value).decode_utf8().ok());

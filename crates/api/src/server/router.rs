@@ -104,7 +104,12 @@ impl Target {
                 service.wait_for_start(call.route.needs).await?;
                 match ((operation.invoke)(service, call).await, call.caller) {
                     (Err(error), Some(caller)) => Err(service
-                        .name_faults(error, operation.promise.dependencies, caller.role)
+                        .name_faults(
+                            error,
+                            operation.promise.dependencies,
+                            call.named(),
+                            caller.role,
+                        )
                         .await),
                     (outcome, _) => outcome,
                 }

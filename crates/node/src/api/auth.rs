@@ -79,9 +79,10 @@ impl AccessControl for ApiService {
         &self,
         error: ErrorBody,
         dependencies: &'static [Dependency],
+        named: holdfast_api::NamedObjects,
         role: Role,
     ) -> GuardFuture<'_, ErrorBody> {
-        Box::pin(self.with_faults(error, dependencies, role))
+        Box::pin(self.with_faults(error, dependencies, named, role))
     }
 
     fn audit_refusal(&self, event: AuditEvent, why: &str) {
@@ -171,7 +172,7 @@ impl SecurityApi for ApiService {
                 });
             }
             all.sort_by(|a, b| a.volume.cmp(&b.volume));
-            all.extend(super::backups::targets::rewrap(context).await);
+            all.extend(super::backups::targets::rewrap(context, &nodes).await);
             Ok(all)
         })
     }

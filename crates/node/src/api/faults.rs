@@ -3,11 +3,13 @@
 
 use super::{ApiService, view::stale_reason};
 use holdfast_api::{
+    NamedObjects,
     operation::Dependency,
     types::{Cause, Condition, ErrorBody, ErrorCode, Reason, Role},
 };
+use holdfast_meta::Catalogue;
 use holdfast_types::mutant::{Mutant, active_in_process};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
 
 /// The wait for the conditions. It allows for two rounds of queries to a silent node.
@@ -20,6 +22,7 @@ impl ApiService {
         &self,
         mut error: ErrorBody,
         dependencies: &[Dependency],
+        named: NamedObjects,
         role: Role,
     ) -> ErrorBody {
         let cluster = &self.context.cluster;
@@ -36,14 +39,46 @@ impl ApiService {
             && let Ok(Ok(health)) =
                 timeout(DIAGNOSIS_MAX, tokio::spawn(self.cluster_health())).await
         {
-            let faults = health.conditions.iter().filter(|it| is_named(it, dependencies, role));
-            let faults: Vec<_> = faults.take(NAMED_MAX).map(describe).collect();
+            let nodes = nodes_of(&cluster.catalogue(), &named, &cluster.me.name);
+            let faults = select(health.conditions.iter(), dependencies, role, &nodes);
             if !faults.is_empty() && !active_in_process(Mutant::FaultUnnamed) {
                 error.message += &format!(" (possible cause: {})", faults.join(". "));
             }
         }
         error
     }
+}
+
+/// The nodes that a request involves, or none if it concerns the whole cluster.
+fn nodes_of(catalogue: &Catalogue, named: &NamedObjects, asked: &str) -> BTreeSet<String> {
+    let volume = named.volume.as_deref().and_then(|it| catalogue.find_volume(it));
+    let of_volume = volume.into_iter().flat_map(|it| {
+        let replicas = it.stripes.iter().flat_map(|stripe| stripe.set.all()).map(|it| it.node);
+        replicas.chain(it.serving_nodes()).chain(catalogue.users(it).into_keys())
+    });
+    let names = of_volume.filter_map(|it| catalogue.node(it)).map(|it| it.name.clone());
+    let mut nodes: BTreeSet<_> = names.chain(named.node.clone()).collect();
+    nodes.extend((!nodes.is_empty()).then(|| asked.to_owned()));
+    nodes
+}
+
+/// The faults of the request's own `nodes` come first. Others are named only if there are none, or if
+/// the operation needs further nodes.
+fn select<'a>(
+    conditions: impl Iterator<Item = &'a Condition>,
+    dependencies: &[Dependency],
+    role: Role,
+    nodes: &BTreeSet<String>,
+) -> Vec<String> {
+    let faults = conditions.filter(|it| is_named(it, dependencies, role));
+    let (mut named, others): (Vec<_>, Vec<_>) =
+        faults.partition(|it| it.node.as_ref().is_some_and(|node| nodes.contains(node)));
+    let needs_more =
+        dependencies.iter().any(|it| matches!(it, Dependency::Space | Dependency::AllNodes));
+    if named.is_empty() || needs_more {
+        named.extend(others);
+    }
+    named.into_iter().take(NAMED_MAX).map(describe).collect()
 }
 
 /// The summary of a metadata fault leaves its reason to the evidence.
@@ -86,13 +121,28 @@ fn can_break(cause: Cause, dependency: Dependency) -> bool {
 mod tests {
     use super::*;
 
+    fn fault(cause: &str, node: &str) -> Condition {
+        serde_json::from_value(serde_json::json!({
+            "cause": cause, "severity": "warning", "node": node,
+            "summary": node, "remedy": "", "evidence": [], "volumes": [],
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn the_faults_of_other_nodes_do_not_displace_that_of_the_request() {
+        let all = ["n1", "n2", "n3", "n4"].map(|node| fault("node-down", node));
+        let named = |needed, node: &str| {
+            select(all.iter(), &[needed], Role::Admin, &[node.to_owned()].into())
+        };
+        assert_eq!(named(Dependency::Quorum, "n4"), ["n4"]);
+        assert_eq!(named(Dependency::Space, "n4"), ["n4", "n1", "n2"]);
+        assert_eq!(named(Dependency::Metadata, "n5"), ["n1", "n2", "n3"]);
+    }
+
     #[test]
     fn a_disk_is_named_only_to_operations_that_need_one_and_not_to_users() {
-        let slow = serde_json::from_value(serde_json::json!({
-            "cause": "slow-disk", "severity": "warning", "node": "n1",
-            "summary": "", "remedy": "", "evidence": [], "volumes": [],
-        }))
-        .unwrap();
+        let slow = fault("slow-disk", "n1");
         assert!(is_named(&slow, &[Dependency::Quorum], Role::Operator));
         assert!(!is_named(&slow, &[Dependency::Metadata], Role::Operator));
         assert!(!is_named(&slow, &[Dependency::Quorum], Role::User));

@@ -152,17 +152,16 @@ pub(crate) async fn nodes_without_key(
     asked.join_all().await.into_iter().flatten().collect()
 }
 
-/// Rewraps a volume's key with this node's first wrapping key. Fails if one of `nodes` can unwrap
-/// the old result but not the new one.
-pub(crate) async fn rewrap(
+/// Wraps the key of a volume or of the targets anew, with this node's first wrapping key. Fails if one
+/// of `nodes` can unwrap the old result but not the new one.
+pub(crate) async fn wrap_again(
     security: &Security,
     volume: VolumeId,
     old: &str,
     nodes: &[NodeId],
 ) -> Result<String, RewrapError> {
     let owner = key_id(&security.cluster, volume);
-    let new = async { wrap(security, owner, &*unwrap(security, owner, old).await?).await };
-    let new = new.await?;
+    let new = wrap(security, owner, &*unwrap(security, owner, old).await?).await?;
     for &node in nodes {
         if let Err(cause) = can_unwrap(&security.cluster, node, volume, &new).await
             && can_unwrap(&security.cluster, node, volume, old).await.is_ok()
@@ -170,6 +169,17 @@ pub(crate) async fn rewrap(
             return Err(RewrapError::NodeWouldLoseKey(cause));
         }
     }
+    Ok(new)
+}
+
+/// Stores the result of [`wrap_again`] for a volume.
+pub(crate) async fn rewrap(
+    security: &Security,
+    volume: VolumeId,
+    old: &str,
+    nodes: &[NodeId],
+) -> Result<String, RewrapError> {
+    let new = wrap_again(security, volume, old, nodes).await?;
     let change = SecurityChange::Rewrap { volume, old: old.to_owned(), new: new.clone() };
     security.cluster.propose(Command::Security(change)).await?;
     Ok(new)

@@ -3,7 +3,7 @@
 use super::{failed, invalid, propose, rejected};
 use crate::{
     api::errors,
-    cluster::name_of,
+    cluster::{REPORT_MAX, name_of},
     context::NodeContext,
     controllers::backups::targets::seal_credentials,
     peer::{BackupQuery, PeerQuery, QueryError},
@@ -15,6 +15,7 @@ use holdfast_keys::KeyError;
 use holdfast_meta::{
     BackupChange, BackupRejection, BackupTarget, Catalogue, FeatureLevel, TargetKey, TargetName,
 };
+use holdfast_types::NodeId;
 use std::time::Duration;
 
 const GRACE_S_DEFAULT: u64 = 86_400;
@@ -90,9 +91,13 @@ pub(super) async fn add(
         grace_s: add.grace_s.unwrap_or(GRACE_S_DEFAULT),
         read_only: add.read_only,
     };
-    // Check for a name conflict first, so that a rejected request does not initialise the store.
+    // Check for a name conflict and for the keys first, so that a rejected request does not initialise the store.
     if context.cluster.catalogue().backup_target(&name).is_ok_and(|old| old.url != target.url) {
         return Err(rejected(&context.cluster, BackupRejection::TargetExists(name)));
+    }
+    if let TargetKey::Wrapped(wrapped) = &target.key {
+        let query = PeerQuery::CanUnwrapKey { volume: KEY_OWNER, wrapped: wrapped.clone() };
+        require_of_all(context, (query, REPORT_MAX), "").await?;
     }
     let opened = context.backups.targets.open_record(&target).await;
     let opened = opened.map_err(|error| invalid(error.to_string()))?;
@@ -105,7 +110,11 @@ pub(super) async fn add(
         opened.refill_reserve().await;
     }
     let is_added = context.cluster.catalogue().backup_target(&name).is_err();
-    store(context, &name, &target).await?;
+    let probe = PeerQuery::Backup(BackupQuery::Probe(Box::new(target.clone())));
+    let remedy =
+        "fix that, and repeat the command with the same key file, to which the store now belongs";
+    require_of_all(context, (probe, PROBE_MAX), remedy).await?;
+    propose(context, BackupChange::PutTarget(name.clone(), Box::new(target.clone()))).await?;
     if is_added {
         context.backups.discover_listings(&name).await;
     }
@@ -130,41 +139,37 @@ fn credentials(add: &AddBackupTarget) -> Result<Credentials, ErrorBody> {
     }
 }
 
-fn cannot_wrap(cause: KeyError) -> ErrorBody {
+fn cannot_wrap(cause: impl std::fmt::Display) -> ErrorBody {
     ErrorBody::new(ErrorCode::Conflict, format!("cannot wrap the target's key: {cause}"), "")
 }
 
-/// Stores a target in the catalogue. Fails if a reachable node cannot read the target, because a
-/// transfer may run on any node.
-async fn store(
+/// Fails if a reachable node refuses a query about a target, because a transfer may run on any node.
+async fn require_of_all(
     context: &NodeContext,
-    name: &TargetName,
-    target: &BackupTarget,
+    (query, within): (PeerQuery, Duration),
+    remedy: &str,
 ) -> Result<(), ErrorBody> {
-    let probe = PeerQuery::Backup(BackupQuery::Probe(Box::new(target.clone())));
-    for (node, answer) in context.cluster.query_active(probe, PROBE_MAX).await {
+    for (node, answer) in context.cluster.query_active(query, within).await {
         if let Err(QueryError::Failed(cause)) = answer {
             let message =
                 format!("node {} cannot use the target: {cause}", name_of(&context.cluster, node));
-            return Err(ErrorBody::new(ErrorCode::Conflict, message, ""));
+            return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
         }
     }
-    propose(context, BackupChange::PutTarget(name.clone(), Box::new(target.clone()))).await
+    Ok(())
 }
 
 /// Wraps the wrapped keys of all targets with this node's first wrapping key.
-pub(in crate::api) async fn rewrap(context: &NodeContext) -> Vec<Rewrapped> {
+pub(in crate::api) async fn rewrap(context: &NodeContext, nodes: &[NodeId]) -> Vec<Rewrapped> {
     let (catalogue, mut all) = (context.cluster.catalogue(), Vec::new());
     for (name, target) in catalogue.backup_targets() {
         let TargetKey::Wrapped(old) = &target.key else { continue };
         let rewrapped = async {
-            let key = volume_keys::unwrap(&context.security, KEY_OWNER, old)
-                .await
-                .map_err(cannot_wrap)?;
-            let new =
-                volume_keys::wrap(&context.security, KEY_OWNER, &key).await.map_err(cannot_wrap)?;
-            let key = TargetKey::Wrapped(new.clone());
-            store(context, name, &BackupTarget { key, ..target.clone() }).await.map(|()| new)
+            let new = volume_keys::wrap_again(&context.security, KEY_OWNER, old, nodes).await;
+            let new = new.map_err(cannot_wrap)?;
+            let target = BackupTarget { key: TargetKey::Wrapped(new.clone()), ..target.clone() };
+            let change = BackupChange::PutTarget(name.clone(), Box::new(target));
+            propose(context, change).await.map(|()| new)
         };
         let new = rewrapped.await;
         all.push(Rewrapped {
