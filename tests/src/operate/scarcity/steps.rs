@@ -80,6 +80,11 @@ impl Scarcity<'_> {
                 if self.away.is_some() { 0 } else { live.min(2) },
                 &[Overwrite, Toggle, Toggle, Detach, Overwrite, Advice, Advice],
             ),
+            // A snapshot that cannot be taken must not cost the trash anything.
+            (
+                if self.away.is_some() { 0 } else { live.min(1) * 2 * trash },
+                &[Fill, Reserve, Toggle, BackUp, Toggle],
+            ),
             (usize::from(self.random.one_in(2)), &[Duplicate]),
             (4, &[Advice, Advice]),
         ])

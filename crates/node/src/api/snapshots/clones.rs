@@ -144,7 +144,12 @@ async fn create_copy(
             }
             snapshot
         }
-        None => take_snapshot(cluster, source, &label).await?,
+        None => {
+            // The trash may give way to the snapshot, so a refusal must come first.
+            let empty = holdfast_meta::VolumeSource::Empty;
+            Box::pin(volumes::rehearse(context, create.clone(), empty, Vec::new())).await?;
+            take_snapshot(cluster, source, &label).await?
+        }
     };
     let source = holdfast_meta::VolumeSource::Copy(snapshot.volume, snapshot.id, from.to_string());
     let created = volumes::create_from(context, create, source, Vec::new()).await;

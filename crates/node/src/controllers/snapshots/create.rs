@@ -42,6 +42,8 @@ pub(crate) enum CreateError {
     Reserved(String),
     #[error("a majority of the replicas of volume {0} is not available: {1}")]
     NoQuorum(VolumeName, SnapshotCallError),
+    #[error("fewer than the minimum of {1} replicas of volume {0} are available")]
+    BelowMinimum(VolumeName, u8),
     #[error("the engine of volume {0} did not take the snapshot: {1}")]
     Engine(VolumeName, SnapshotCallError),
     #[error("the snapshot of volume {0} was interrupted by an engine restart or a timeout")]
@@ -97,6 +99,9 @@ async fn attempt(
     } else if existing.iter().all(|it| it.lsn().is_some()) {
         return Ok(snapshots);
     }
+    if catalogue.trash().next().is_some() {
+        await_nodes(cluster, ids).await?;
+    }
     let mut claims = Vec::new();
     let result = async {
         for volume in &volumes {
@@ -112,6 +117,43 @@ async fn attempt(
         }
     }
     result
+}
+
+/// Waits for the nodes that a snapshot needs. The trash may give way to a snapshot before its engine is
+/// called, which a failure cannot undo.
+async fn await_nodes(cluster: &Cluster, ids: &[VolumeId]) -> Result<(), CreateError> {
+    let deadline = Instant::now() + COMMIT_MAX;
+    for id in ids {
+        while let Err(error) = check_nodes(cluster, *id).await {
+            if Instant::now() >= deadline {
+                return Err(error);
+            }
+            sleep(RETRY_MAX).await;
+        }
+    }
+    Ok(())
+}
+
+async fn check_nodes(cluster: &Cluster, id: VolumeId) -> Result<(), CreateError> {
+    let catalogue = cluster.catalogue();
+    let Some(volume) = catalogue.volume(id) else { return Ok(()) };
+    if let Some(attached) = volume.attached {
+        let answer = cluster.summary(attached.node).await;
+        answer.map_err(|cause| CreateError::Engine(volume.name.clone(), cause.into()))?;
+    }
+    for stripe in volume.stripes() {
+        let (minimum, mut running) = (catalogue.minimum_in_force(stripe), 0);
+        for copy in stripe.set.all() {
+            running += u8::from(
+                copy.node == cluster.me.id || cluster.silent_ms(copy.node).await.is_none(),
+            );
+        }
+        // A rebuild may still give the set its minimum.
+        if running < minimum && usize::from(running) < stripe.set.all().count() {
+            return Err(CreateError::BelowMinimum(volume.name.clone(), minimum));
+        }
+    }
+    Ok(())
 }
 
 /// Completes the intents in `snapshots`, or new ones if there are none.
