@@ -1,13 +1,18 @@
 //! Moves engines between nodes while clients stay connected, and starts and ends relays.
 
 use super::{errors, preconditions, read_only};
-use crate::cluster::{Cluster, name_of};
+use crate::cluster::{Cluster, Scope, name_of};
 use crate::peer::Vitals;
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, MoveVolume, Reason, RelayVolume};
 use holdfast_meta::{Command, Volume};
 use holdfast_types::NodeId;
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
+/// How long a takeover waits for its node, which may be restarting.
+const RESTART_MAX: Duration = Duration::from_secs(10);
 /// The timeout for an engine move. The old node must first complete its in-flight requests, and
 /// retries a failed handover with a backoff that starts at two seconds.
 const MOVE_MAX: Duration = Duration::from_secs(20);
@@ -23,12 +28,7 @@ pub(super) async fn move_engine(
     let volume = preconditions::volume(cluster, name, expect).await?;
     let to = errors::node(cluster, Some(&wanted.node))?;
     errors::check_key(cluster, to, &volume).await?;
-    if cluster.move_loses_quorum(volume.id, to).await {
-        let node = name_of(cluster, to);
-        let message = format!("node {node} cannot reach a majority of the replicas of {name}");
-        let remedy = "repair its network, or choose another node; see `holdfast status`";
-        return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
-    }
+    require_quorum(cluster, &volume, to).await?;
     if !volume.relays.is_empty() && volume.attached.is_some_and(|it| it.node != to) {
         let change = format!("the move of volume {}, which it relays", volume.name);
         Box::pin(require_working_stores(cluster, volume.relays.iter().copied().collect(), change))
@@ -94,6 +94,55 @@ async fn require_working_stores(
         message,
         "repair its data directory; see `holdfast status`",
     ))
+}
+
+async fn require_quorum(cluster: &Cluster, volume: &Volume, to: NodeId) -> Result<(), ErrorBody> {
+    if !cluster.move_loses_quorum(volume.id, to).await {
+        return Ok(());
+    }
+    let hosts: BTreeSet<_> = volume.voters().map(|it| name_of(cluster, it.node)).collect();
+    let message = format!(
+        "node {} cannot reach a majority of the replicas of {}, which are on {}",
+        name_of(cluster, to),
+        volume.name,
+        Vec::from_iter(hosts).join(", ")
+    );
+    let remedy = "repair the network, or choose another node; see `holdfast status`";
+    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy))
+}
+
+/// Refuses to take a volume from an engine that serves it for a node that could not. Any node may
+/// take a volume that is not being served.
+pub(super) async fn check_takeover(
+    cluster: &Cluster,
+    volume: &Volume,
+    engine: NodeId,
+) -> Result<(), ErrorBody> {
+    let Some(from) = volume.attached.map(|it| it.node).filter(|it| *it != engine) else {
+        return Ok(());
+    };
+    let Err(refusal) = Box::pin(require_fit(cluster, volume, engine)).await else { return Ok(()) };
+    let scope = volume
+        .stripes()
+        .fold(Scope::default(), |scope, it| scope.with_stripe(&cluster.catalogue(), it));
+    let is_served = cluster.reports(&scope).await.get(&from).is_some_and(|report| {
+        volume.stripes().all(|it| report.engine(it.id).is_some_and(|it| it.serving))
+    });
+    if is_served { Err(refusal) } else { Ok(()) }
+}
+
+async fn require_fit(cluster: &Cluster, volume: &Volume, engine: NodeId) -> Result<(), ErrorBody> {
+    let deadline = super::volumes::PollDeadline::of(RESTART_MAX);
+    while let Err(cause) = cluster.summary(engine).await {
+        if !deadline.wait_for_next_poll().await {
+            let message = format!("node {} does not answer: {cause}", name_of(cluster, engine));
+            let remedy = "the volume stays where it is; see `holdfast status`";
+            return Err(ErrorBody::new(ErrorCode::Unavailable, message, remedy));
+        }
+    }
+    require_quorum(cluster, volume, engine).await?;
+    let change = format!("the attachment of volume {}", volume.name);
+    Box::pin(require_working_stores(cluster, vec![engine], change)).await
 }
 
 /// Refuses a further node for an attached volume if the engine's node would not admit its clients.

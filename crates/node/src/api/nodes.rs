@@ -144,12 +144,14 @@ pub(super) async fn add_disk(context: &NodeContext, add: AddDisk) -> Result<Driv
         return add_own_disk(context, add).await;
     };
     errors::require_level(&context.cluster, holdfast_meta::FeatureLevel::V6).await?;
+    errors::catch_up(&context.cluster).await?;
     let AddDisk { node: name, path, capacity_bytes, overwrite, take_over } = add;
     let query = PeerQuery::AddDisk { path, capacity_bytes, overwrite, take_over };
     let cause = match context.cluster.query(node, query, ADD_MAX).await {
-        Ok(PeerResponse::DiskAdded(disk)) => {
-            return errors::catch_up(&context.cluster).await.map(|()| disk);
-        }
+        Ok(PeerResponse::DiskAdded(disk)) => match errors::catch_up(&context.cluster).await {
+            Ok(()) => return Ok(disk),
+            Err(error) => format!("it has opened the disk, but {}", error.message),
+        },
         Err(QueryError::Failed(refusal)) => {
             return Err(ErrorBody::new(ErrorCode::Conflict, refusal, ""));
         }
@@ -215,6 +217,7 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DriveId, Er
     if path.to_string_lossy().contains('\n') {
         return Err(failed(NodeError::ControlCharacter { path }));
     }
+    require_disk_list(context).await?;
     let new_disk = config.clone();
     if add.take_over {
         errors::require_level(&context.cluster, holdfast_meta::FeatureLevel::V2).await?;
@@ -306,6 +309,21 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DriveId, Er
     Ok(disk)
 }
 
+/// Refuses a change of this node's disks that its next start would not know of.
+async fn require_disk_list(context: &NodeContext) -> Result<(), ErrorBody> {
+    let added = context.added_disks.clone();
+    let written = tokio::task::spawn_blocking(move || added.rewrite()).await;
+    written.map_err(std::io::Error::from).flatten().map_err(|error| {
+        let node = &context.cluster.me.name;
+        let message = format!("node {node} cannot write its list of disks: {error}");
+        ErrorBody::new(
+            ErrorCode::Unavailable,
+            message,
+            "repair its data directory, or free space for it",
+        )
+    })
+}
+
 /// Runs `work` on the blocking thread pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
@@ -383,8 +401,9 @@ pub(super) async fn remove_disk(context: &NodeContext, text: &str) -> Result<(),
             .query(disk.node, PeerQuery::RemoveDisk { disk: disk.id }, REMOVE_MAX)
             .await;
         asked.map_err(|cause| {
+            let node = crate::cluster::name_of(&context.cluster, disk.node);
             let message =
-                format!("disk {text} is in use on another node, which did not remove it: {cause}");
+                format!("disk {text} is in use on {node}, which did not remove it: {cause}");
             ErrorBody::new(
                 ErrorCode::Conflict,
                 message,
@@ -412,6 +431,9 @@ pub(crate) async fn remove_own_disk(context: &NodeContext, disk: DriveId) -> Res
 /// Takes a disk out of the catalogue, and closes it if it is on this node.
 async fn unregister_disk(context: &NodeContext, disk: &Drive) -> Result<(), ErrorBody> {
     let (catalogue, here) = (context.cluster.catalogue(), disk.node == context.cluster.me.id);
+    if here && context.added_disks.disks().iter().any(|it| it.path.as_os_str() == &*disk.path) {
+        require_disk_list(context).await?;
+    }
     // The catalogue changes first, so that the disk stays in use if the proposal is rejected or
     // times out. Marking the disk as leaving keeps this node from registering it again meanwhile.
     context.disks.set_leaving(disk.id, true);

@@ -2,7 +2,7 @@
 //!
 //! The node has the marker, the disk lists, the keys and the metadata store in memory or open, so
 //! it rewrites any of them that is deleted. If the path no longer names the directory that the node
-//! locked, or its file system is full, it writes nothing and reports a fault instead.
+//! locked, it writes nothing and reports a fault instead. A full file system is a fault too.
 
 use super::disk_monitor::CHECK_INTERVAL;
 use crate::{
@@ -74,17 +74,18 @@ impl DataDirMonitor {
             if FileIdentity::at(&path)? != identity {
                 return Err(io::Error::other("the path now names another directory"));
             }
-            if is_full(&path)? {
-                return Err(io::Error::other("its file system is full"));
-            }
             let marker =
                 restore_file(&path.join(MARKER), marker_text(node.cluster.me.id).as_bytes())?;
-            Ok(marker
+            let files = marker
                 | node.added_disks.restore()?
                 | node.known_disks.restore()?
-                | node.security.restore()?)
+                | node.security.restore()?;
+            Ok((files, is_full(&path)?))
         });
-        let files = files.await.map_err(io::Error::from).flatten()?;
+        let (files, is_full) = files.await.map_err(io::Error::from).flatten()?;
+        if is_full {
+            return Err(io::Error::other("its file system is full"));
+        }
         Ok(files | self.cluster.meta.restore_store().await.map_err(io::Error::other)?)
     }
 }
@@ -93,6 +94,7 @@ impl DataDirMonitor {
 fn is_full(path: &Path) -> io::Result<bool> {
     let fs = rustix::fs::statvfs(path)?;
     // Root may use blocks that do not count as available, and some file systems report no figures.
+    // On one that cannot make this test, its figures decide.
     let allocate = || {
         let file = rustix::fs::open(
             path,

@@ -80,6 +80,11 @@ impl AddedDisks {
         Ok(())
     }
 
+    /// Writes the list unchanged, which shows that a change can be stored. This call blocks.
+    pub(crate) fn rewrite(&self) -> io::Result<()> {
+        self.write(&self.entries.lock())
+    }
+
     /// Writes the list again if its file was deleted. Returns whether it did. This call blocks.
     pub(crate) fn restore(&self) -> io::Result<bool> {
         let held = self.entries.lock();
