@@ -59,6 +59,8 @@ pub(crate) struct GroupInner {
     pub(crate) lower_leader: watch::Sender<Option<(crate::raft::Vote, bool)>>,
     pub(crate) levels: LevelState,
     pub(crate) abstentions: Mutex<BTreeSet<Abstention>>,
+    /// The term in which this node was first seen to lead without an answer from a quorum, and when.
+    unanswered_since: Mutex<Option<(u64, Instant)>>,
     /// True from shutdown on.
     pub(crate) stop: watch::Sender<bool>,
 }
@@ -164,6 +166,7 @@ impl GroupInner {
             lower_leader: watch::Sender::new(None),
             levels: LevelState::default(),
             abstentions: Mutex::default(),
+            unanswered_since: Mutex::default(),
             stop: watch::Sender::new(false),
         };
         inner.status.send_replace(inner.read_status());
@@ -284,6 +287,14 @@ impl GroupInner {
         // name the last leader indefinitely.
         let is_cut_off = self.shared.config.is_compute
             && !self.shared.leader_contact.within(super::observer::RESPONSE_MAX);
+        // Raft measures no silence for a leader that no quorum has answered since its election.
+        let unanswered_ms = || {
+            let mut since = self.unanswered_since.lock();
+            since.take_if(|it| it.0 != metrics.current_term);
+            since.get_or_insert((metrics.current_term, Instant::now())).1.elapsed().as_millis()
+                as u64
+        };
+        let leads = metrics.current_leader.is_some_and(|id| id.0 == self.me());
         MetaStatus {
             cluster: *self.shared.cluster.borrow(),
             incarnation: *self.shared.incarnation.borrow(),
@@ -295,7 +306,7 @@ impl GroupInner {
             addresses: nodes.map(|(id, node)| (id.0, node.addr.clone())).collect(),
             last_applied: metrics.last_applied.map_or(0, |last| last.index),
             last_log: metrics.last_log_index.unwrap_or(0),
-            quorum_silent_ms: metrics.millis_since_quorum_ack,
+            quorum_silent_ms: metrics.millis_since_quorum_ack.or_else(|| leads.then(unanswered_ms)),
             failed,
         }
     }

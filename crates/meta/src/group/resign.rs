@@ -8,8 +8,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// The longest wait for the successor. With three voters it takes a round trip, because leader and
-/// successor are a majority. Further voters refuse their votes until the leader has been silent for
-/// a while.
+/// successor are a majority.
 const RESIGN_MAX: Duration = Duration::from_millis(300);
 
 impl GroupInner {
@@ -27,7 +26,11 @@ impl GroupInner {
         }
         let mut metrics = self.raft.metrics();
         let other = metrics.wait_for(|now| now.current_leader.is_some_and(|id| id.0 != self.me()));
-        if matches!(timeout(RESIGN_MAX, other).await, Ok(Ok(_))) {
+        // Further voters refuse their votes until the leader's lease has ended, and then hold an election.
+        let election_ms =
+            if self.voters().len() > 3 { 2 * self.shared.config.election_ms.1 } else { 0 };
+        let within = RESIGN_MAX + Duration::from_millis(election_ms);
+        if matches!(timeout(within, other).await, Ok(Ok(_))) {
             tracing::info!(node = %next, "transferred leadership of the metadata group");
         }
     }
