@@ -61,9 +61,10 @@ fn find(
     root: &Root,
     (catalogue, volume, target): (&Catalogue, &Volume, &TargetName),
     (process, at_start): (Process, Option<(&Catalogue, u64)>),
-    baseline: Option<&Baseline>,
+    (baseline, unused_epoch): (Option<&Baseline>, Option<u64>),
 ) -> Finding {
     let (history, epoch) = (volume.backup_history(), volume.backups.stored_epoch(volume.epoch));
+    let epoch = if unused_epoch == Some(epoch) { epoch.saturating_sub(1) } else { epoch };
     if let Some(line) = root.moved_to(history) {
         return Finding::Moved(line);
     }
@@ -108,7 +109,18 @@ impl Backups {
         id: VolumeId,
         target: &TargetName,
     ) -> Result<Compared> {
-        match Box::pin(self.compare(id, target)).await {
+        self.compare_lines_before(id, target, None).await
+    }
+
+    /// Like [`Self::compare_lines`]. Both copies grant the same epochs, so the log of the volume's current
+    /// epoch counts as the other copy's if the caller knows that epoch to be unused.
+    pub(super) async fn compare_lines_before(
+        &self,
+        id: VolumeId,
+        target: &TargetName,
+        unused_epoch: Option<u64>,
+    ) -> Result<Compared> {
+        match Box::pin(self.compare(id, target, unused_epoch)).await {
             Err(error) if error.is_data_loss() || matches!(error, Error::Unreadable(..)) => {
                 Ok(Compared { is_settled: true, ..Compared::default() })
             }
@@ -116,7 +128,12 @@ impl Backups {
         }
     }
 
-    async fn compare(&self, id: VolumeId, target: &TargetName) -> Result<Compared> {
+    async fn compare(
+        &self,
+        id: VolumeId,
+        target: &TargetName,
+        unused_epoch: Option<u64>,
+    ) -> Result<Compared> {
         let before = self.cluster.catalogue();
         let volume = before.volume(id).filter(|it| it.makes_backups() && it.inflow().is_none());
         let (Some(volume), Ok(record)) = (volume, before.backup_target(target)) else {
@@ -137,14 +154,16 @@ impl Backups {
         };
         let stopped_ms = self.cluster.meta.last_written_before_start_ms();
         let this = (process, self.cluster.catalogue_at_start().zip(stopped_ms));
-        let catalogue = match find(&root, (&before, volume, target), this, baseline) {
+        let catalogue = match find(&root, (&before, volume, target), this, (baseline, unused_epoch))
+        {
             Finding::Alone => before.clone(),
             _ => rollback::latest(self).await?,
         };
         let Some(latest) = catalogue.volume(id).filter(|it| it.repository(target) == key.1) else {
             return Ok(Compared::default());
         };
-        let rivals = match find(&root, (&catalogue, latest, target), this, baseline) {
+        let rivals = match find(&root, (&catalogue, latest, target), this, (baseline, unused_epoch))
+        {
             Finding::Alone => {
                 let is_current = match &memory {
                     Some(Memory::Yielded) => false,

@@ -307,7 +307,10 @@ impl Protected for Shipper {
     fn check_history(&self, reached: Reached) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let Engine { backups, volume, .. } = &self.engine;
-            let has_changed = backups.compare_lines(*volume, &self.target).await?.has_changed;
+            let unused_epoch =
+                Some(self.epoch).filter(|it| reached.epoch == *it && reached.has_later_log);
+            let compared = backups.compare_lines_before(*volume, &self.target, unused_epoch);
+            let has_changed = compared.await?.has_changed;
             let current = backups.cluster.volume(*volume).map(|it| it.repository(&self.target));
             if has_changed || current.is_some_and(|it| it != self.id) {
                 return Err(Error::Superseded);
