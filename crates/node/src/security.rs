@@ -11,6 +11,7 @@ pub(crate) mod expiry;
 pub(crate) mod exposure;
 pub(crate) mod key_holders;
 pub(crate) mod key_rotation;
+pub(crate) mod lost_keys;
 pub(crate) mod restricted;
 pub(crate) mod volume_keys;
 pub(crate) mod wrapping_keys;
@@ -63,6 +64,7 @@ pub(crate) struct Security {
     pub(crate) restricted: restricted::RestrictedConnections,
     keyring: Keyring,
     checked_keys: CheckedKeys,
+    last_key_check: Mutex<lost_keys::LastCheck>,
     tries: Mutex<TokenRateLimiter>,
     file: PathBuf,
     /// The last key store that is known not to need saving. The lock serialises changes.
@@ -145,6 +147,7 @@ impl Security {
             restricted: restricted::RestrictedConnections::default(),
             keyring: Keyring::new(config.wrapping_keys.clone()),
             checked_keys: CheckedKeys::default(),
+            last_key_check: Mutex::default(),
             tries: Mutex::default(),
             file: data.join(FILE),
             // A joining node's new key counts as unsaved, so that it is persisted before it is

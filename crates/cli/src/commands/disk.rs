@@ -118,6 +118,9 @@ pub(crate) enum DiskCommand {
         /// The disk's id, its path, or NODE:PATH.
         #[arg(value_name = "DISK")]
         disk: String,
+        /// Refuse to remove a disk that has not failed, is not missing, and is not being drained.
+        #[arg(long)]
+        if_retired: bool,
         #[command(flatten)]
         api: ApiArgs,
     },
@@ -191,9 +194,13 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
                 drain::wait(client, DrainTarget::Disk(&disk.id)).await?;
             }
         }
-        DiskCommand::Remove { disk, api } => {
+        DiskCommand::Remove { disk, if_retired, api } => {
             let (client, disk) = &select(api, disk).await?;
             let before = client.disks().await?.into_iter().find(|it| it.id == *disk);
+            if *if_retired && before.as_ref().is_some_and(|it| it.failure.is_none() && !it.draining)
+            {
+                return Err(format!("disk {disk} is in service, so it was not removed").into());
+            }
             if unless_gone(client.remove_disk(disk).await, gone(disk))?.is_some() {
                 let location =
                     before.map(|it| format!(" ({} on {})", printable(&it.path), it.node));

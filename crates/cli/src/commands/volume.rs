@@ -1,6 +1,7 @@
 //! `holdfast volume …`
 
 mod args;
+mod preconditions;
 
 pub(crate) use args::{RecoverArgs, VolumeCommand, VolumeOptions};
 
@@ -112,15 +113,20 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             let resized = Box::pin(client.resize_volume(args.name.as_str(), &resize));
             changed(super::delays::explained(&args.call.api, resized).await?, args.call.output)?;
         }
-        VolumeCommand::Replicas { name, replicas, min_replicas, if_min_replicas, expect, call } => {
+        VolumeCommand::Replicas {
+            name,
+            replicas,
+            min_replicas,
+            if_min_replicas,
+            if_below_minimum,
+            expect,
+            call,
+        } => {
             let client = call.client().await?.expecting(expect.expect());
-            if let Some(expected) = *if_min_replicas {
-                let held = client.volume(name.as_str()).await?.min_replicas;
-                if held != expected && Some(held) != *min_replicas {
-                    return Err(format!(
-                        "precondition failed: the minimum of volume {name} is {held}, expected {expected}"
-                    )
-                    .into());
+            if if_min_replicas.is_some() || *if_below_minimum {
+                let volume = client.volume(name.as_str()).await?;
+                if Some(volume.min_replicas) != *min_replicas {
+                    preconditions::minimum(&volume, *if_min_replicas, *if_below_minimum)?;
                 }
             }
             let replicas = match replicas {
@@ -171,9 +177,12 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
         VolumeCommand::Scrub { name, call } => {
             changed(call.client().await?.scrub_volume(name.as_str()).await?, call.output)?;
         }
-        VolumeCommand::Attach { name, node, read_only, expect, call } => {
+        VolumeCommand::Attach { name, node, read_only, if_unserved, expect, call } => {
             let attach = AttachVolume { node: node.clone(), read_only: *read_only };
             let client = call.client().await?.expecting(expect.expect());
+            if *if_unserved {
+                preconditions::unserved(&client.volume(name.as_str()).await?, node.as_deref())?;
+            }
             changed(client.attach_volume(name.as_str(), &attach).await?, call.output)?;
         }
         VolumeCommand::Move(args) => {

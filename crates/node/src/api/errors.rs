@@ -25,8 +25,8 @@ pub(super) fn refused(cluster: &Cluster, error: ProposeError) -> ErrorBody {
         ProposeError::Unavailable(cause) => ErrorBody::new(
             ErrorCode::Unavailable,
             format!("the metadata group cannot commit changes now: {cause}"),
-            "nothing was changed, and attached volumes keep serving; restart voters until a \
-             majority of them is running (holdfast node list)",
+            "nothing was changed, and attached volumes keep serving; bring a majority of the voters \
+             back to work (holdfast node list)",
         ),
         ProposeError::Unknown => ErrorBody::new(
             ErrorCode::Timeout,

@@ -407,7 +407,12 @@ impl ClusterView {
         };
         let Some(report) = self.report(attached.node) else { return VolumeState::Unreachable };
         let why = |stripe: StripeId| report.waiting.iter().find(|(waits, _)| *waits == stripe);
+        let since = self.catalogue.attachment_generation(stripe.volume.id).map(|it| it.since);
         match (engine, why(stripe.id)) {
+            (Some(engine), None) if since.is_some_and(|it| engine.epoch <= it) => {
+                let reason = "its node still runs the engine of an earlier attachment";
+                VolumeState::Attaching(Some(reason.to_owned()))
+            }
             (Some(engine), _) if engine.serving => VolumeState::Serving,
             (_, Some((_, reason))) => VolumeState::Attaching(Some(reason.clone())),
             // An engine whose state is `serving` counts as attaching until clients can open the

@@ -121,6 +121,9 @@ pub(crate) enum VolumeCommand {
         /// Require that the volume has this minimum, or already has the new one
         #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
         if_min_replicas: Option<u8>,
+        /// Require that fewer replicas are in sync than the minimum, unless it is already the new one
+        #[arg(long)]
+        if_below_minimum: bool,
         #[command(flatten)]
         expect: ExpectArgs,
         #[command(flatten)]
@@ -189,6 +192,9 @@ pub(crate) enum VolumeCommand {
         /// relays reads until `volume detach --node`.
         #[arg(long)]
         read_only: bool,
+        /// Require that no other node is serving the volume
+        #[arg(long)]
+        if_unserved: bool,
         #[command(flatten)]
         expect: ExpectArgs,
         #[command(flatten)]

@@ -38,7 +38,10 @@ impl ClusterView {
     pub(in crate::api) async fn of_health(context: &NodeContext, also: &[VolumeId]) -> Self {
         let mut ids = suspects::find(&context.cluster).await;
         ids.extend(also);
-        let catalogue = context.cluster.catalogue();
+        let (lost_keys, catalogue) =
+            (context.security.lost_keys().await, context.cluster.catalogue());
+        let keyless = catalogue.volumes().filter(|it| lost_keys.refusals(&catalogue, it).is_some());
+        ids.extend(keyless.map(|it| it.id));
         let volumes: Vec<_> = ids.iter().filter_map(|id| catalogue.volume(*id)).collect();
         Self::examine(context, &catalogue, &volumes, Focus::Cluster(volume_count(&catalogue))).await
     }
@@ -129,9 +132,10 @@ impl ClusterView {
             }
         }
         view.with_conditions(
-            &context.cluster,
+            context,
             Evidence { focus, long_waits, cut_off_users, unknown_waits, ..evidence },
         )
+        .await
     }
 
     /// Examines all nodes, disks and drains, and the replicas of `volumes`. With a `focus` on the
@@ -175,7 +179,7 @@ impl ClusterView {
             Box::pin(failover_keys::check(cluster, catalogue, &mut evidence)).await;
         }
         view.with_conditions(
-            cluster,
+            context,
             Evidence {
                 focus,
                 drains,
@@ -186,10 +190,17 @@ impl ClusterView {
                 ..evidence
             },
         )
+        .await
     }
 
-    fn with_conditions(self, cluster: &Cluster, mut evidence: Evidence) -> Self {
+    async fn with_conditions(self, context: &NodeContext, mut evidence: Evidence) -> Self {
+        let (cluster, lost_keys) = (&context.cluster, context.security.lost_keys().await);
         for volume in &mut evidence.volumes {
+            let record = self.catalogue.volume(volume.id.volume());
+            if let Some(refusals) = record.and_then(|it| lost_keys.refusals(&self.catalogue, it)) {
+                volume.keys =
+                    refusals.iter().map(|(node, why)| (*node, Some(why.clone()))).collect();
+            }
             let engine = volume.engine.and_then(|node| evidence.nodes.get(&node));
             if engine.is_some_and(|it| it.down.is_none())
                 && cluster.was_just_handed_over(volume.id.volume())

@@ -12,7 +12,7 @@ use crate::{
 };
 use holdfast_api::types::{DiskFullness, DiskStatus, SHARE_STATE_LABEL, Transfer, VolumeState};
 use holdfast_meta::{LifecyclePhase, Node, StripeRef, Volume, placement};
-use holdfast_types::{DriveId, VolumeId, waits::Dependency};
+use holdfast_types::{DriveId, NodeId, VolumeId, waits::Dependency};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ClusterView {
@@ -65,7 +65,9 @@ impl ClusterView {
         Evidence {
             now_ms: now_ms(),
             me: self.me.id,
-            stale: stale_reason(&self.meta).map(|it| context.cluster.with_start_obstacle(it)),
+            stale: stale_reason(&self.meta)
+                .or_else(|| self.minority())
+                .map(|it| context.cluster.with_start_obstacle(it)),
             is_store_hung: self.is_store_hung(),
             has_store_failed: self.meta.failed.is_some() && self.has_other_voters(),
             nodes: nodes.map(|node| (node.id, self.node_evidence(node))).chain(silent).collect(),
@@ -103,6 +105,15 @@ impl ClusterView {
             _ => None,
         };
         subjects.filter_map(|subject| Some((subject.clone(), name(subject)?))).collect()
+    }
+
+    /// A leader that has lost its quorum keeps sending heartbeats, so its followers must count for
+    /// themselves.
+    fn minority(&self) -> Option<String> {
+        let voters = &self.meta.voters;
+        let silent = voters.iter().filter(|it| self.reports.get(it).is_some_and(Result::is_err));
+        (self.meta.leader != Some(self.me.id) && 2 * silent.count() > voters.len())
+            .then(|| "a majority of the metadata group does not respond to this node".to_owned())
     }
 
     fn has_other_voters(&self) -> bool {
@@ -184,6 +195,7 @@ impl ClusterView {
             placement_problem: is_short
                 .then(|| placement::obstacle(&self.catalogue, stripe))
                 .flatten(),
+            waiting_maintenance: self.waiting_maintenance(stripe),
             qos: qos::to_api(stripe.volume),
             keys: Vec::new(),
         }
@@ -200,6 +212,20 @@ impl ClusterView {
         }
         let (_, reason) = self.report(node)?.waiting.iter().find(|(id, _)| *id == stripe.id)?;
         Some(format!("it {reason}"))
+    }
+
+    fn waiting_maintenance(&self, stripe: StripeRef<'_>) -> Option<(NodeId, String)> {
+        let node = stripe.volume.maintenance_node.filter(|_| stripe.volume.attached.is_none())?;
+        let Some(report) = self.report(node) else {
+            return Some((node, VolumeState::Unreachable.to_string()));
+        };
+        let reason = report.waiting.iter().find(|(id, _)| *id == stripe.id).map(|it| it.1.clone());
+        let state = match report.engine(stripe.id).map(|it| &it.state) {
+            Some(VolumeState::Serving) => return None,
+            Some(state) if reason.is_none() => state.clone(),
+            _ => VolumeState::Attaching(reason),
+        };
+        Some((node, state.to_string()))
     }
 
     /// Reads the NFS share's error from its label. The label includes the volume id, so that a

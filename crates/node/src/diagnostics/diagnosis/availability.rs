@@ -12,6 +12,9 @@ use std::collections::BTreeSet;
 /// A disk with less available space refuses writes of ordinary size.
 pub(crate) const FULL_BELOW_BYTES: u64 = 4 << 20;
 
+const NO_QUORUM: &str =
+    "The metadata group has no quorum, so volumes cannot be attached, changed or repaired.";
+
 /// Finds nodes that are down, network partitions, and the loss of the metadata quorum.
 pub(super) fn nodes(report: &mut Report<'_>) {
     let evidence = report.evidence;
@@ -74,13 +77,20 @@ pub(super) fn nodes(report: &mut Report<'_>) {
     paths::links(report);
     partitions(report, is_running);
     if !has_quorum {
+        let has_fault = |id: &NodeId| evidence.nodes[id].metadata_fault.is_some();
         let (summary, remedy) = match voters().next().is_none() {
+            false if voters().any(|id| has_fault(&id)) => (
+                NO_QUORUM,
+                "Repair the data directories of the voters with a metadata fault, or free space for \
+                 them, and do not restart those nodes before. Start any voters that are down. Attached \
+                 volumes keep serving while they have a quorum of replicas.",
+            ),
             true => (
                 "This node is still starting, and is not part of a cluster yet.",
                 "Remove the obstacle that the reason names. The node keeps trying to join.",
             ),
             false => (
-                "The metadata group has no quorum, so volumes cannot be attached, changed or repaired.",
+                NO_QUORUM,
                 "Restart or reconnect voters until a majority of them is running. Attached volumes \
                  keep serving while they have a quorum of replicas. If the voters are permanently \
                  lost, see `holdfast cluster recover --help`.",
@@ -279,7 +289,7 @@ fn failed_disk_remedy(evidence: &Evidence, disk: DriveId, node: &str) -> String 
          Replicas that have a readable copy are rebuilt as soon as another disk can take them \
          (`holdfast disk add`). Keep the disk and its contents until its volumes are healthy, and \
          then run `{remove_disk}`.",
-        remove_disk = advice::remove_disk(&disk)
+        remove_disk = advice::remove_disk(&disk) + " --if-retired"
     )
 }
 

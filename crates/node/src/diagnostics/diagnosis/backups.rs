@@ -130,7 +130,11 @@ fn transfer(evidence: &Evidence, transfer: &Transfer, copies_snapshot: bool) -> 
         TransferKind::Restore => ("stalled restores", cannot_copy()),
         TransferKind::Standby => ("stalled standbys", cannot_copy()),
     };
-    let draft = warning(Cause::BackupTransfer, category, summary);
+    // Reads of the data that has not arrived wait.
+    let severity =
+        if *kind == TransferKind::Restore { Severity::Critical } else { Severity::Warning };
+    let draft =
+        Draft::new(Cause::BackupTransfer, severity, Component::Cluster, summary).category(category);
     if let Some(error) = error {
         return Some(draft.fact("error", error).remedy(FOLLOW_ERROR));
     }

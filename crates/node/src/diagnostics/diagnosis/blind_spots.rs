@@ -7,6 +7,8 @@ use holdfast_types::NodeId;
 /// Why the catalogue of a node with a hung store may be out of date.
 pub(super) const STORE_HANGS: &str = "this node's metadata store hangs";
 const STORE_FAILED: &str = "this node's metadata store has failed";
+/// Why a node cannot tell whether an intact volume can be attached.
+const NO_GROUP: &str = "this node has no working metadata group, which an attach needs";
 /// Why a node cannot see engines that may well be serving.
 const CUT_OFF: &str = "this node is cut off from running nodes";
 /// Why a serving engine does not prove that its clients get answers.
@@ -35,6 +37,12 @@ pub(super) fn reason(report: &Report<'_>, volume: &StripeEvidence) -> Option<&'s
     let is_elsewhere = |node: NodeId| node != evidence.me && evidence.is_up(node);
     if evidence.has_store_failed && volume.engine.is_none_or(is_elsewhere) {
         return Some(STORE_FAILED);
+    }
+    if evidence.stale.is_some()
+        && volume.engine.is_none()
+        && volume.in_sync() >= volume.replicas_wanted
+    {
+        return Some(NO_GROUP);
     }
     let is_hidden =
         |node| !evidence.is_up(node) && !report.blames(Component::Node(node), &[Cause::NodeDown]);

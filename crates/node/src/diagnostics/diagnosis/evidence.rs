@@ -132,6 +132,8 @@ pub(crate) struct StripeEvidence {
     pub(crate) min_replicas: usize,
     pub(crate) replicas: Vec<ReplicaEvidence>,
     pub(crate) placement_problem: Option<String>,
+    /// The node of a detached volume's maintenance engine, if that does not serve yet, and its state.
+    pub(crate) waiting_maintenance: Option<(NodeId, String)>,
     pub(crate) qos: VolumeQos,
     /// The nodes that were asked to unwrap the volume's key, each with its error if it could not.
     pub(crate) keys: Vec<(NodeId, Option<String>)>,

@@ -131,7 +131,8 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         volume.engine.zip(volume.not_serving.as_ref()).filter(|_| !lacks_key)
     {
         let node = evidence.name(engine);
-        let attach = advice::attach(&name, "NODE", &volume.shown_id, &volume.attachment);
+        let attach =
+            advice::attach(&name, "NODE", &volume.shown_id, &volume.attachment) + " --if-unserved";
         let (summary, remedy) = match evidence.is_up(engine) {
             false if report.blames(Component::Node(engine), &[Cause::NetworkPartition]) => (
                 format!(
@@ -200,6 +201,7 @@ fn copies(report: &mut Report<'_>, volume: &StripeEvidence) {
                 "{restore} Writes then resume. To accept the risk of fewer copies instead, run \
                  `{set_minimum}`.",
                 set_minimum = advice::set_minimum(&name, &have, &volume.shown_id, minimum)
+                    + " --if-below-minimum"
             ),
         )
     } else if volume.runs_on_one_copy() {
@@ -272,6 +274,10 @@ fn key(report: &mut Report<'_>, volume: &StripeEvidence) -> bool {
          restore its access to the key server. Alternatively, attach the volume to a node that has \
          the key.",
     );
+    let draft = match volume.engine {
+        None => draft.category("volumes without their key"),
+        Some(_) => draft,
+    };
     report.add_for(volume, draft);
     blocks
 }
@@ -428,6 +434,24 @@ fn placement(report: &mut Report<'_>, volume: &StripeEvidence) {
         return;
     }
     let (name, have) = (&volume.name, volume.replicas.len());
+    if let (None, Some((node, state))) = (&volume.placement_problem, &volume.waiting_maintenance) {
+        let (component, node) = (Component::Node(*node), report.evidence.name(*node));
+        let summary = format!(
+            "Volume {name} has {have} of {} replicas, and waits for its maintenance engine on {node}.",
+            volume.replicas_wanted
+        );
+        let suspects = [component].into_iter().chain(volume.suspects());
+        let draft =
+            Draft::new(Cause::Replica, volume.severity_of_missing_replica(), component, summary)
+                .follows(report.failure_at(suspects))
+                .facts([in_sync(volume)])
+                .fact("state of the engine", state)
+                .remedy(format!(
+                    "The engine needs a majority of the replicas. If this persists, repair the \
+                     faults that `holdfast status` names, or read the log of {node}."
+                ));
+        return report.add_for(volume, draft);
+    }
     let summary = format!(
         "Volume {name} has {have} of {} replicas, and no disk has taken another one.",
         volume.replicas_wanted
