@@ -30,6 +30,13 @@ fn assert_passes(run: &Run, evidence: &str) {
     assert!(run.has_passed && run.output.contains(evidence), "{}", run.report());
 }
 
+#[track_caller]
+fn assert_repeats(scenario: &Scenario, evidence: &str) {
+    let [first, second] = [(); 2].map(|()| simulator(None).run(scenario).unwrap());
+    assert_passes(&first, evidence);
+    assert_eq!(first.digest().unwrap(), second.digest().unwrap());
+}
+
 /// A change to the product moves the seeds that catch a mutant, so several get their turn.
 #[track_caller]
 fn assert_caught(mutant: Mutant, verdict: &str, run: impl Fn(&Simulator, u64) -> Run) {
@@ -40,12 +47,8 @@ fn assert_caught(mutant: Mutant, verdict: &str, run: impl Fn(&Simulator, u64) ->
 }
 
 #[test]
-fn a_secure_campaign_among_faults_repeats_exactly() {
-    let mut scenario = scenario(1, Event::Nothing, &[]);
-    scenario.campaign.secure = true;
-    let [first, second] = [(); 2].map(|()| simulator(None).run(&scenario).unwrap());
-    assert_passes(&first, "volumes compared");
-    assert_eq!(first.digest().unwrap(), second.digest().unwrap());
+fn a_secure_cluster_with_changing_members_repeats_exactly() {
+    assert_repeats(&scenario(1, Event::Membership, &[]), "changes of membership compared");
 }
 
 #[test]
@@ -58,13 +61,6 @@ fn operations_keep_their_promises_while_a_metadata_store_hangs() {
 fn a_hung_disk_pauses_no_client_of_a_quiet_cluster() {
     let scenario = scenario(1, Event::QuietFaults, &[Sickness::HungDisk]);
     assert_passes(&simulator(None).run(&scenario).unwrap(), "pauses judged");
-}
-
-#[test]
-fn a_discard_that_is_not_shipped_is_caught() {
-    assert_caught(Mutant::DiscardNotShipped, "Bytes", |it, seed| {
-        it.run(&with_tenants(seed, Event::Nothing)).unwrap()
-    });
 }
 
 #[test]
@@ -91,8 +87,32 @@ fn a_start_that_waits_for_a_hung_disk_is_caught() {
 
 mod proofs {
     use super::{
-        Event, Mutant, Sickness, assert_caught, assert_passes, scenario, simulator, with_tenants,
+        Event, Mutant, Sickness, assert_caught, assert_passes, assert_repeats, scenario, simulator,
+        with_tenants,
     };
+
+    #[test]
+    fn a_secure_campaign_among_faults_repeats_exactly() {
+        let mut scenario = scenario(1, Event::Nothing, &[]);
+        scenario.campaign.secure = true;
+        assert_repeats(&scenario, "volumes compared");
+    }
+
+    #[test]
+    fn a_minority_of_five_voters_knows_it_and_lost_keys_are_reported() {
+        use Sickness::{HungDataDirectory, LostKeys, LostMetadataQuorum};
+        let sicknesses = [LostMetadataQuorum, LostMetadataQuorum, LostKeys, HungDataDirectory];
+        let mut scenario = scenario(1, Event::QuietFaults, &sicknesses);
+        scenario.campaign.nodes = 5;
+        assert_passes(&simulator(None).run(&scenario).unwrap(), "4 quiet faults");
+    }
+
+    #[test]
+    fn a_discard_that_is_not_shipped_is_caught() {
+        assert_caught(Mutant::DiscardNotShipped, "Bytes", |it, seed| {
+            it.run(&with_tenants(seed, Event::Nothing)).unwrap()
+        });
+    }
 
     #[test]
     fn a_warning_without_a_fault_is_caught() {

@@ -45,12 +45,16 @@ fn shrinks(mutant: Mutant, scenario: Scenario, first: u64) {
 }
 
 #[test]
-fn a_schedule_of_a_cluster_shrinks() {
-    // This seed fails early, which keeps the attempts short.
-    shrinks(Mutant::PromiseNotPersisted, Scenario::Cluster, 16);
-}
-
-#[test]
 fn a_schedule_of_a_replica_shrinks() {
     shrinks(Mutant::AckBeforeFlush, Scenario::Replica, 0);
+}
+
+mod proofs {
+    use super::{Mutant, Scenario, shrinks};
+
+    #[test]
+    fn a_schedule_of_a_cluster_shrinks() {
+        // This seed fails early, which keeps the attempts short.
+        shrinks(Mutant::PromiseNotPersisted, Scenario::Cluster, 16);
+    }
 }

@@ -11,6 +11,7 @@ use holdfast_tests::operate::{self, Scenario, Totals};
 use holdfast_tests::simulation::{Search, Simulator};
 use holdfast_tests::verify::faults::{self, Fault};
 use holdfast_tests::verify::{self, Load, Plan, Report};
+use holdfast_types::mutant::{self, Mutant};
 use rand::SeedableRng;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
@@ -132,6 +133,7 @@ struct Args {
     #[arg(long, requires = "operate", value_delimiter = ',')]
     events: Vec<operate::Event>,
     /// With --operate: the lasting faults, instead of what the seed says. The list may be empty.
+    /// They add the event `lasting`, unless the campaign has it or `quiet-faults`.
     #[arg(long, requires = "operate", value_delimiter = ',', num_args = 0..)]
     sick: Option<Vec<operate::Sickness>>,
     /// With --operate: end with a line for each pair of factors that can meet under lasting faults.
@@ -189,6 +191,7 @@ fn run(args: &Args) -> Result<(), String> {
     if let Some(program) = args.previous.as_ref().filter(|it| !it.is_file()) {
         return Err(format!("--previous: {} is not a file", program.display()));
     }
+    args.check_campaigns()?;
     if args.simulate {
         return search(args).map_err(|error| error.to_string());
     }
@@ -368,6 +371,36 @@ fn run_campaigns(args: &Args, mut dir: TempDir) -> Result<(), String> {
 }
 
 impl Args {
+    /// Refuses the options with which a campaign would leave out what was asked for.
+    fn check_campaigns(&self) -> Result<(), String> {
+        use operate::Event::{FileSystems, Images, Lasting, QuietFaults};
+        let is_simulated = self.simulate || holdfast_tests::simulation::is_simulated();
+        let has = |event| self.events.contains(&event);
+        let mut sick = self.sick.iter().flatten();
+        let mutant = std::env::var(mutant::VARIABLE).ok();
+        let refusal = if self.nodes.is_some_and(|it| it < 3) {
+            "--nodes must be at least 3"
+        } else if self.tenant.is_some_and(|it| !Scenario::draw(0, 0).tenants.contains(&it)) {
+            "--tenant must be from 1 to 4"
+        } else if has(QuietFaults) && !has(Lasting) && sick.any(|it| !it.can_be_quiet(is_simulated))
+        {
+            "quiet-faults holds no fault of a bucket, no full disk, and other faults of disks only \
+             with --simulate; use --events lasting"
+        } else if self.simulate
+            && (has(FileSystems) || has(Images))
+            && self.events.iter().all(|it| matches!(it, FileSystems | Images))
+            && self.sick.is_none()
+        {
+            "the events file-systems and images need real processes; leave --simulate out"
+        } else if mutant.is_some_and(|name| !Mutant::ALL.iter().any(|it| format!("{it:?}") == name))
+        {
+            "NODE_MUTANT names no mutant; crates/types/src/mutant.rs lists them"
+        } else {
+            return Ok(());
+        };
+        Err(refusal.to_owned())
+    }
+
     fn scenario(&self, number: u64) -> Scenario {
         let draw = if self.operate { Scenario::draw } else { Scenario::chaos };
         let mut scenario = draw(self.seed, number);
@@ -383,7 +416,6 @@ impl Args {
         if self.operate {
             let has_phase = scenario.events.contains(&operate::Event::Lasting);
             let sick = self.sick.clone().or_else(|| has_phase.then(|| scenario.sicknesses.clone()));
-            let sick = sick.filter(|_| scenario.campaign.nodes >= 3);
             scenario = scenario.holding(sick.unwrap_or_default());
         }
         scenario.machine = self.machine;

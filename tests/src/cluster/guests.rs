@@ -2,6 +2,9 @@
 //! of the storage nodes, and [`Cluster::len`] does not count them.
 
 use super::Cluster;
+use crate::Result;
+use crate::daemon::Daemon;
+use std::ffi::OsStr;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::process::Command;
@@ -19,6 +22,28 @@ impl Cluster {
     /// The file with the token that a guest of a secure cluster joins with.
     pub(crate) fn guest_token(&self, index: usize) -> PathBuf {
         self.dir(index).with_extension("token")
+    }
+
+    /// Starts a process like the guest's own, but with other values for some of its flags.
+    pub(crate) fn start_guest_with(
+        &self,
+        index: usize,
+        changes: &[(&str, &OsStr)],
+    ) -> Result<Daemon> {
+        let usual = self.command(index)?;
+        let mut command = Command::new(usual.get_program());
+        for (name, value) in usual.get_envs() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        let mut replacement = None;
+        for arg in usual.get_args() {
+            command.arg(replacement.unwrap_or(arg));
+            replacement = changes.iter().find(|it| arg == it.0).map(|it| it.1);
+        }
+        Daemon::spawn_command(command)
     }
 
     pub(super) fn guest_args(&self, index: usize, command: &mut Command) {

@@ -20,7 +20,11 @@ impl World<'_> {
             Event::Overlap => Box::pin(self.overlap_faults()).await,
             Event::Lasting => Box::pin(self.hold_faults(tenants)).await,
             Event::Nothing => Ok(()),
-            Event::Scarcity | Event::BootedImage | Event::QuietFaults | Event::RestoredImages => {
+            Event::Scarcity
+            | Event::BootedImage
+            | Event::QuietFaults
+            | Event::RestoredImages
+            | Event::Membership => {
                 unreachable!("{event:?} has clusters of its own")
             }
             Event::RecoverEast => self.recover(&self.sites[0], tenants).await,

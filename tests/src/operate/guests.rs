@@ -7,21 +7,29 @@ use crate::operate::site::{NONE, Site, text};
 use serde_json::json;
 
 pub(super) async fn join(site: &Site) -> Checked {
-    let cluster = &site.injector.cluster;
-    for guest in cluster.guests() {
+    for guest in site.injector.cluster.guests() {
         if site.injector.campaign.secure {
-            let create = match cluster.is_restricted(guest) {
-                true => json!({"role": "restricted", "node": cluster.name(guest)}),
-                false => json!({"role": "join"}),
-            };
-            let created = site.must("create_token", &[], create).await?;
-            std::fs::write(cluster.guest_token(guest), text(&created["token"]))
-                .map_err(Error::io("write a token"))?;
+            give_token(site, guest).await?;
         }
-        blocking(&site.injector, move |it| it.start(guest, None)).await?;
-        eventually(async || Ok(site.call_at(guest, "readyz", &[], NONE).await?)).await?;
+        start(site, guest).await?;
     }
     Ok(())
+}
+
+pub(super) async fn give_token(site: &Site, guest: usize) -> Checked {
+    let cluster = &site.injector.cluster;
+    let create = match cluster.is_restricted(guest) {
+        true => json!({"role": "restricted", "node": cluster.name(guest)}),
+        false => json!({"role": "join"}),
+    };
+    let created = site.must("create_token", &[], create).await?;
+    Ok(std::fs::write(cluster.guest_token(guest), text(&created["token"]))
+        .map_err(Error::io("write a token"))?)
+}
+
+pub(super) async fn start(site: &Site, guest: usize) -> Checked {
+    blocking(&site.injector, move |it| it.start(guest, None)).await?;
+    eventually(async || Ok(site.call_at(guest, "readyz", &[], NONE).await?)).await.map(drop)
 }
 
 pub(super) async fn leave(site: &Site) -> Checked {

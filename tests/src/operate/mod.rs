@@ -24,6 +24,7 @@ mod journal;
 mod large_backup;
 mod lasting;
 mod layout;
+mod membership;
 mod model;
 mod multipath;
 mod overlap;

@@ -1,6 +1,6 @@
 //! What a campaign needs from the machine. A missing program would otherwise fail it many minutes in.
 
-use super::{Event, Scenario, Sickness};
+use super::{Event, Scenario};
 use crate::{Error, Result};
 use std::ffi::OsStr;
 use std::path::Path;
@@ -53,7 +53,7 @@ fn missing(scenario: &Scenario, path: &OsStr) -> Vec<String> {
         needed.extend(OF_FILE_SYSTEMS);
     }
     needed.extend(
-        scenario.sicknesses.contains(&Sickness::HungMetadata).then_some(OF_FILE_SYSTEMS[2]),
+        scenario.sicknesses.iter().any(|it| it.freezes_files()).then_some(OF_FILE_SYSTEMS[2]),
     );
     needed.extend(scenario.machine.map(|_| ("cc", "gcc")));
     needed.retain(|(program, _)| !std::env::split_paths(path).any(|it| it.join(program).is_file()));

@@ -3,7 +3,7 @@
 //! back all that was acknowledged.
 
 use super::failure::{Checked, eventually, require};
-use super::layout::{MIB, MIB_BLOCKS};
+use super::layout::{Layout, MIB_BLOCKS};
 use super::model;
 use super::site::{NONE, Site, items, number, text};
 use super::volume::{Volume, connect, serial, write_at};
@@ -17,7 +17,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const SIZE_MIB: usize = 2;
+/// In the wide layout, these regions lie in different stripes.
+const REGIONS: usize = 2;
 /// The time in which a node records its commits, or compares its replicas with the catalogue.
 const SETTLE: Duration = Duration::from_secs(20);
 /// The reason of a recovery has these words if the current history has no writes.
@@ -44,14 +45,15 @@ struct Tracked {
 
 impl Tracked {
     async fn create(site: &Site, name: &str, stripes: Option<u64>) -> Checked<Tracked> {
-        let volume = Volume::create_striped(site, name, SIZE_MIB * MIB, 3, stripes).await?;
+        let size_bytes = Layout::Wide.size_bytes(REGIONS * MIB_BLOCKS);
+        let volume = Volume::create_striped(site, name, size_bytes, 3, stripes).await?;
         let (is_striped, snapshots) = (stripes.is_some(), BTreeSet::new());
         Ok(Tracked { volume, is_striped, has_schedule: false, snapshots, continued: Continued::No })
     }
 
     /// Writes to every stripe.
     async fn overwrite(&self) -> Checked {
-        for mib in 0..SIZE_MIB {
+        for mib in 0..REGIONS {
             self.volume.change(wire::CMD_WRITE, mib * MIB_BLOCKS..(mib + 1) * MIB_BLOCKS).await?;
         }
         Ok(())
@@ -192,9 +194,9 @@ impl World<'_> {
             (2, Continued::WithWrites),
         ]);
         let write = async |connection: &Connection| {
-            for mib in (0..SIZE_MIB).filter(|_| wanted == Continued::WithWrites) {
+            for mib in (0..REGIONS).filter(|_| wanted == Continued::WithWrites) {
                 let data = model::encode(serial(), mib * MIB_BLOCKS..(mib + 1) * MIB_BLOCKS);
-                connection.call(write_at(mib * MIB, &data)).await?;
+                connection.call(write_at(Layout::Wide.offset(mib * MIB_BLOCKS), &data)).await?;
             }
             Ok(())
         };

@@ -67,6 +67,8 @@ pub enum Event {
     QuietFaults,
     /// Nodes or disks of a separate cluster return to older images, and may continue from them.
     RestoredImages,
+    /// Nodes join and leave a separate secure cluster, with mistakes in their tokens, names and files.
+    Membership,
     /// One node after the other restarts with the program under test.
     #[value(skip)]
     Upgrade,
@@ -139,6 +141,7 @@ impl Scenario {
             (1, Event::BootedImage),
             (8, Event::QuietFaults),
             (3, Event::RestoredImages),
+            (3, Event::Membership),
         ];
         let events = (0..campaign.phases).map(|_| random.weighted(&weights));
         let events = events.chain([Event::Lasting]).collect();
@@ -159,7 +162,7 @@ impl Scenario {
             self.events.push(Event::Lasting);
         }
         self.campaign.phases = self.events.len() as u64;
-        self.campaign.secure |= sicknesses.contains(&Sickness::MissingKeys);
+        self.campaign.secure |= sicknesses.iter().any(|it| it.is_of_keys());
         Scenario { sicknesses, ..self }
     }
 
@@ -200,9 +203,12 @@ impl Scenario {
 
     /// Whether the event of `phase` has clusters of its own, and runs before the others start.
     pub(super) fn is_separate(&self, phase: u64) -> bool {
-        use Event::{BootedImage, QuietFaults, RestoredImages, Scarcity};
+        use Event::{BootedImage, Membership, QuietFaults, RestoredImages, Scarcity};
         !self.events.is_empty()
-            && matches!(self.event(phase), Scarcity | BootedImage | QuietFaults | RestoredImages)
+            && matches!(
+                self.event(phase),
+                Scarcity | BootedImage | QuietFaults | RestoredImages | Membership
+            )
     }
 
     pub(super) fn event(&self, phase: u64) -> Event {

@@ -4,7 +4,7 @@ use super::failure::{Checked, require};
 use super::journal::Journal;
 use super::scenario::{EVENT_TENANT, Event, Scenario, Stream};
 use super::world::{TARGET, World};
-use super::{PACED_RAFT, SITES, Sickness, scarcity, small_node};
+use super::{PACED_RAFT, SITES, membership, scarcity, small_node};
 use crate::chaos::injector::{FaultInjector, blocking};
 use crate::chaos::{self, Campaign};
 use crate::cluster::{Cluster, Setup};
@@ -24,16 +24,18 @@ pub(super) async fn run(
     let (event, name) = (scenario.event(phase), format!("phase{phase}"));
     let (dir, random) = (dir.join(&name), scenario.random(Stream::Separate(phase)));
     let east = match event {
-        Event::QuietFaults | Event::RestoredImages => {
-            let secure = random.one_in(2) || scenario.sicknesses.contains(&Sickness::MissingKeys);
+        Event::QuietFaults | Event::RestoredImages | Event::Membership => {
+            let secure = random.one_in(2) || scenario.sicknesses.iter().any(|it| it.is_of_keys());
             let drawn = &scenario.campaign;
             let (nodes, secure) = match event {
                 Event::QuietFaults => (drawn.nodes.max(3), secure || drawn.secure),
-                _ => (3, false),
+                _ => (3, event == Event::Membership),
             };
             let campaign = Campaign { nodes, secure, shrink_after_ms: 5000, ..drawn.clone() };
             std::fs::create_dir(&dir).map_err(Error::io("create an event's directory"))?;
             let setup = Setup { disk_shards: Some(2), guests: true, ..small_node() };
+            let setup =
+                setup.with(membership::FLAGS.into_iter().filter(|_| event == Event::Membership));
             Arc::new(chaos::prepare(&dir.join(SITES[0]), &campaign, setup)?)
         }
         Event::Scarcity => prepare(&dir.join(SITES[0]), scenario, scarcity::NODES)?,
@@ -48,6 +50,7 @@ pub(super) async fn run(
         Event::Scarcity => Box::pin(scarcity::run(&world)).await,
         Event::QuietFaults => Box::pin(world.hold_quiet_faults()).await,
         Event::RestoredImages => Box::pin(world.restore_images()).await,
+        Event::Membership => Box::pin(world.change_membership()).await,
         _ => Box::pin(world.boot_image()).await,
     };
     if let Err(failure) = outcome {

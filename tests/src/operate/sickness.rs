@@ -60,6 +60,10 @@ pub enum Sickness {
     HungBucket,
     /// A firewall on the link from the engine to a follower passes only established connections.
     NewConnections,
+    /// The file system of a node's data directory is frozen, with its audit log, keys and metadata store.
+    HungDataDirectory,
+    /// No node has its file of wrapping keys. The cluster is secure.
+    LostKeys,
 }
 
 impl Sickness {
@@ -67,6 +71,12 @@ impl Sickness {
     /// A simulated drive falls sick at once instead, and for reads too.
     pub(super) fn follows_writes(self) -> bool {
         matches!(self, Self::HungDisk | Self::SlowDisk | Self::FailedDisk) && !is_simulated()
+    }
+
+    /// Whether [`super::Event::QuietFaults`] can hold it. The others need a load, or much time.
+    #[must_use]
+    pub fn can_be_quiet(self, is_simulated: bool) -> bool {
+        !self.is_of_bucket() && self != Self::FullDisk && (is_simulated || !self.is_of_disk())
     }
 
     /// Whether a compute node or a restricted node can have this fault.
@@ -88,6 +98,19 @@ impl Sickness {
 
     pub(super) fn is_of_network(self) -> bool {
         self.is_of_link() || matches!(self, Self::LostQuorum | Self::IsolatedNode)
+    }
+
+    pub(super) fn is_of_keys(self) -> bool {
+        matches!(self, Self::MissingKeys | Self::LostKeys)
+    }
+
+    pub(super) fn freezes_files(self) -> bool {
+        matches!(self, Self::HungMetadata | Self::HungDataDirectory)
+    }
+
+    /// Whether the node's metadata store takes no writes.
+    pub(super) fn stops_store(self) -> bool {
+        self.freezes_files() || self == Self::FullDataDirectory
     }
 
     pub(super) fn is_of_bucket(self) -> bool {
@@ -117,9 +140,12 @@ impl SickPart {
     pub(super) fn sick_nodes(self) -> impl Iterator<Item = usize> {
         let count = match self.kind {
             Sickness::LostMetadataQuorum => self.nodes / 2 + 1,
+            Sickness::LostKeys => self.nodes,
             kind => usize::from(!kind.is_of_bucket()),
         };
-        (0..count).map(move |at| if at == 0 { self.node } else { (self.node + at) % self.nodes })
+        (0..count)
+            .map(move |at| if at == 0 { self.node } else { (self.node + at) % self.nodes })
+            .chain((self.kind == Sickness::LostKeys).then_some(self.nodes))
     }
 
     pub(super) fn is_of_guest(self) -> bool {
@@ -134,15 +160,19 @@ impl SickPart {
     fn moved_dir(self, cluster: &Cluster) -> Option<PathBuf> {
         match self.kind {
             Sickness::HungMetadata => Some(cluster.dir(self.node).join("meta")),
-            Sickness::FullDataDirectory => Some(cluster.dir(self.node).to_owned()),
+            kind if kind.stops_store() => Some(cluster.dir(self.node).to_owned()),
             _ => None,
         }
     }
 
-    /// The usual path of the node's wrapping keys, and their path while they are missing.
-    fn key_files(self, cluster: &Cluster) -> (PathBuf, PathBuf) {
-        let usual = cluster.wrapping_keys(self.node);
-        (usual.clone(), usual.with_extension("hidden"))
+    /// Renames the sick nodes' files of wrapping keys.
+    fn hide_keys(self, cluster: &Cluster, hides: bool) -> Result<()> {
+        self.sick_nodes().try_for_each(|node| {
+            let usual = cluster.wrapping_keys(node);
+            let hidden = usual.with_extension("hidden");
+            let renamed = if hides { fs::rename(usual, hidden) } else { fs::rename(hidden, usual) };
+            renamed.map_err(Error::io("rename the wrapping keys"))
+        })
     }
 
     /// Restarts the node if the fault needs that. Returns the file system to which its files have
@@ -154,7 +184,7 @@ impl SickPart {
             Sickness::HungDisk => Some(format!("slow-write={later},hold=100000000")),
             Sickness::SlowDisk => Some(format!("slow-write={later},hold=1000")),
             Sickness::FailedDisk => Some(format!("eio-write={later}")),
-            Sickness::HungMetadata | Sickness::FullDataDirectory => None,
+            kind if kind.stops_store() => None,
             _ => return Ok(None),
         };
         injector.stop(self.node)?;
@@ -212,15 +242,14 @@ impl SickPart {
                 self.sick_nodes().try_for_each(|it| injector.kill(it))
             }
             Sickness::StalledLog => cluster.stall_log(self.node),
-            Sickness::HungMetadata => disk.map_or(Ok(()), SmallDisk::freeze),
-            Sickness::FullDataDirectory => disk.map_or(Ok(()), |it| it.fill(0)),
-            Sickness::MissingKeys => {
-                let (usual, hidden) = self.key_files(cluster);
-                fs::rename(usual, hidden).map_err(Error::io("hide the wrapping keys"))
+            Sickness::HungMetadata | Sickness::HungDataDirectory => {
+                disk.map_or(Ok(()), SmallDisk::freeze)
             }
+            Sickness::FullDataDirectory => disk.map_or(Ok(()), |it| it.fill(0)),
+            Sickness::MissingKeys | Sickness::LostKeys => self.hide_keys(cluster, true),
             Sickness::GoneBucket | Sickness::HungBucket => {
                 let hung = self.kind == Sickness::HungBucket;
-                bucket.set(|it| *it = Faults { hung, outage: !hung, ..Faults::default() });
+                bucket.set(|it| (it.hung, it.outage) = (hung, !hung));
                 Ok(())
             }
         }
@@ -234,12 +263,9 @@ impl SickPart {
         disk: Option<&SmallDisk>,
     ) -> Result<()> {
         match (self.kind, disk) {
-            (Sickness::HungMetadata, Some(disk)) => disk.thaw()?,
+            (kind, Some(disk)) if kind.freezes_files() => disk.thaw()?,
             (Sickness::FullDataDirectory, Some(disk)) => disk.undo_fill()?,
-            (Sickness::MissingKeys, _) => {
-                let (usual, hidden) = self.key_files(&injector.cluster);
-                fs::rename(hidden, usual).map_err(Error::io("return the wrapping keys"))?;
-            }
+            (kind, _) if kind.is_of_keys() => self.hide_keys(&injector.cluster, false)?,
             (kind, _) if kind.follows_writes() => injector.kill(self.node)?,
             (Sickness::HungDisk | Sickness::SlowDisk, _) => {
                 injector.with_disk(self.node, SmallDisk::thaw)?

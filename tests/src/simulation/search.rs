@@ -77,15 +77,17 @@ impl Search {
 
     fn tell(&self, scenario: &Scenario, mut run: Run, kind: &str) {
         let mut smallest = None;
+        println!("\n{}\n", run.story(kind).unwrap_or_default());
         shrink(scenario, self.shrink_attempts, |smaller| {
+            println!("trying a smaller campaign: {}", smaller.arguments().join(" "));
             let failing = self.simulator.run(smaller).ok().filter(|it| it.story(kind).is_some());
             failing.map(|it| (run, smallest) = (it, Some(smaller.clone()))).is_some()
         });
         if let Some(smallest) = smallest {
             println!("a smaller campaign fails in the same way");
             keep(&smallest, &mut run);
+            println!("\n{}\n", run.story(kind).unwrap_or_default());
         }
-        println!("\n{}\n", run.story(kind).unwrap_or_default());
     }
 }
 

@@ -12,7 +12,8 @@ fn smaller(scenario: &Scenario) -> Vec<Scenario> {
     };
     let mut all = Vec::new();
     if events.len() > 1 {
-        all.extend(events.iter().rev().map(|it| with_events(vec![*it])));
+        // The lasting faults come last, and take longest.
+        all.extend(events.iter().map(|it| with_events(vec![*it])));
     }
     if events.len() > 2 {
         all.extend(

@@ -1,6 +1,7 @@
 //! Finds the commands that a message advises, and judges their effect. This module performs no I/O.
 
 use crate::operate::inventory::{Inventory, field, is_in_trash};
+use crate::operate::site::items;
 use serde_json::Value;
 
 /// The commands that the test runs, each with the field of a volume's status that it overwrites. The
@@ -79,12 +80,19 @@ impl Command {
         !self.verb.starts_with("node") && !self.verb.starts_with("disk")
     }
 
-    /// Whether someone has decided otherwise since the volume was `seen`. This does not rely on the
-    /// command's preconditions, which are under test.
+    /// Whether someone has decided otherwise since the volume was `seen`, or its fault has ended. This does
+    /// not rely on the command's preconditions, which are under test.
     pub(super) fn is_outdated(&self, seen: &Value, now: &Value) -> bool {
         // An attachment that has ended has no client left to harm.
         let stands = |it: &&str| *it != "/attachment" || !now["attached"].is_null();
+        let has_cause = |cause| items(&seen["conditions"]).iter().any(|it| it["cause"] == cause);
+        let answers_fault = match self.verb {
+            "volume attach" => has_cause("not-serving") && !now["attached"].is_null(),
+            "volume replicas" => has_cause("replica-quorum"),
+            _ => false,
+        };
         now.is_null()
+            || answers_fault && now["health"]["state"] == "healthy"
             || self.overwrites.filter(stands).is_some_and(|it| field(seen, it) != field(now, it))
     }
 

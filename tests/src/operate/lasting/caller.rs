@@ -5,13 +5,13 @@ use super::judge::{self, DETECTION_MAX, Verdict};
 use super::pairs::{Factor, OF_RESTRICTED, Role};
 use super::requests::{Menu, Object, Request};
 use super::subject::{Attachment, PREFIX, Subject, users};
-use super::truth::Placement;
+use super::truth::{Placement, node_name};
 use crate::cluster::api::ApiError;
 use crate::operate::coverage;
 use crate::operate::failure::Checked;
-use crate::operate::model::History;
+use crate::operate::model::{History, now_ms};
 use crate::operate::scenario::Random;
-use crate::operate::site::{NONE, items};
+use crate::operate::site::{NONE, items, text};
 use crate::operate::volume::serial;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -65,6 +65,8 @@ pub(super) struct Caller<'a> {
     refused: Option<(&'static str, Value)>,
     /// The objects whose creation was refused, each with the operation.
     never_created: Vec<(&'static str, Object, String)>,
+    /// The objects that were created, each with the operation, the node that was asked and the time.
+    created: Vec<(&'static str, String, usize, u64)>,
     /// Whether a change has timed out, and may still take effect.
     is_in_doubt: bool,
 }
@@ -78,6 +80,7 @@ impl<'a> Caller<'a> {
             objects: BTreeMap::new(),
             refused: None,
             never_created: Vec::new(),
+            created: Vec::new(),
             is_in_doubt: false,
         };
         let shown = caller.look().await?;
@@ -114,8 +117,33 @@ impl<'a> Caller<'a> {
         for (id, object, name) in &self.never_created {
             self.check_object(id, *object, name, false).await;
         }
+        self.check_audit_log().await?;
         let Some(subject) = self.subject else { return Ok(()) };
         subject.audit().await
+    }
+
+    /// A node records each change, if only after the repair. One of the sick node stands for all.
+    async fn check_audit_log(&self) -> Checked {
+        let trial = self.trial;
+        let sample = self.created.iter().max_by_key(|it| trial.part.is_sick(it.2));
+        let Some((id, name, asked, sent_ms)) = sample else { return Ok(()) };
+        let since = format!("since_ms={sent_ms}");
+        let is_recorded = |it: &Value| {
+            it["node"] == node_name(*asked) && text(&it["what"]).contains(name.as_str())
+        };
+        while !items(&trial.site.get("audit", &[&since]).await?).iter().any(is_recorded) {
+            if trial.repaired.get().is_none_or(|it| it.elapsed() >= DETECTION_MAX) {
+                trial.convict(
+                    Verdict::Unaudited,
+                    id,
+                    &format!("{} lacks {name}", node_name(*asked)),
+                );
+                break;
+            }
+            sleep(VOLUME_PAUSE).await;
+        }
+        trial.site.journal.count("audit entries compared");
+        Ok(())
     }
 
     async fn look(&self) -> Checked<Value> {
@@ -194,7 +222,11 @@ impl<'a> Caller<'a> {
         let Some(request) = self.choose(shown) else { return Ok(()) };
         let (trial, Request { id, involved, .. }) = (self.trial, &request);
         let (sent, promise) = (trial.age(), coverage::operation(id).promise);
+        let sent_ms = now_ms();
         let error = trial.request(&request, self.is_in_doubt).await.err();
+        if let (None, Some((_, name))) = (&error, &request.creates) {
+            self.created.push((id, name.clone(), involved.asked, sent_ms));
+        }
         match &error {
             Some(error) if error.status == 404 => {
                 self.objects.retain(|object, _| request.removes != Some(*object));

@@ -1,6 +1,6 @@
 //! Judges answers and reports by the fault that was injected. This does no I/O.
 
-use super::subject::users;
+use super::subject::{ARRIVING, users};
 use super::truth::{Involved, Placement, node_index, node_name};
 use crate::operate::sickness::{SickPart, Sickness};
 use crate::operate::site::{items, text};
@@ -51,6 +51,8 @@ pub(super) enum Verdict {
     FalseAlarm,
     /// A healthy replica, engine or leader has been replaced.
     NeedlessRepair,
+    /// The audit log lacks a change.
+    Unaudited,
     /// Upkeep neither ends nor says what it waits for.
     Stuck,
     /// A node exceeds its memory budget.
@@ -61,7 +63,7 @@ impl Verdict {
     /// How long a report may deserve this verdict.
     pub(super) fn tolerance(self, kind: Sickness) -> Duration {
         match self {
-            Self::Unreported if kind.is_of_bucket() => TARGET_NAMING_MAX,
+            Self::Unreported | Self::FalseHealth if kind.is_of_bucket() => TARGET_NAMING_MAX,
             Self::Unreported | Self::FalseHealth | Self::FalseAlarm => NAMING_MAX,
             _ => MISTAKE_MAX,
         }
@@ -110,7 +112,8 @@ fn names_fault(part: SickPart, asked: usize, error: &str) -> bool {
     let has_place = part.is_sick(asked) || part.touched().any(|it| error.contains(&node_name(it)));
     match part.kind {
         Sickness::GoneBucket | Sickness::HungBucket => has_any(&["target", TARGET]),
-        Sickness::MissingKeys => has_place && has_any(&["key"]),
+        kind if kind.is_of_keys() => has_place && has_any(&["key"]),
+        Sickness::HungDataDirectory => has_place && has_any(&["metadata store", "data directory"]),
         Sickness::HungMetadata => has_place && has_any(&["metadata store"]),
         Sickness::FullDataDirectory | Sickness::FullDisk => {
             has_place && has_any(&["space", "full"])
@@ -130,8 +133,7 @@ pub(super) fn excuses_transfer(
     all: &[Value],
 ) -> bool {
     let mut queue = all.iter().filter(|it| it["volume"] == transfer["volume"]);
-    part.kind == Sickness::MissingKeys
-        && queue.any(|it| names_fault(part, asked, text(&it["error"])))
+    part.kind.is_of_keys() && queue.any(|it| names_fault(part, asked, text(&it["error"])))
 }
 
 /// Whether a condition calls a part of some node sick.
@@ -157,7 +159,8 @@ fn is_named_by(part: SickPart, condition: &Value) -> bool {
         Sickness::FullDataDirectory => {
             cause == "metadata-quorum" || (cause == "dependency" && summary.contains("full"))
         }
-        Sickness::MissingKeys => cause == "key-unavailable",
+        kind if kind.is_of_keys() => cause == "key-unavailable",
+        Sickness::HungDataDirectory => cause == "dependency",
         Sickness::HungMetadata => cause == "dependency" && summary.contains("metadata store"),
         Sickness::StalledLog => cause == "dependency" && summary.contains("log reader"),
         Sickness::IsolatedNode => matches!(cause, "node-down" | "network-partition"),
@@ -175,7 +178,7 @@ pub(super) fn must_report(part: SickPart, has_writes: bool, status: &Value) -> b
     let leader = node_index(text(&status["cluster"]["leader"]));
     match part.kind {
         // A node needs no wrapping key until it has to serve an encrypted volume.
-        Sickness::MissingKeys => false,
+        kind if kind.is_of_keys() => false,
         Sickness::SlowDisk => has_writes,
         // A restricted node only logs its detours, and an idle compute node talks only to the leader.
         kind if kind.is_of_link() && part.is_of_restricted() => false,
@@ -240,14 +243,23 @@ pub(super) fn status(
     found
 }
 
-/// Finds the volumes that are called healthy although their engine or one of their voters is lost.
+/// Finds the volumes that are called healthy although they have lost something that serving them needs.
 pub(super) fn volumes(part: SickPart, status: &Value) -> Vec<(Verdict, String)> {
     let is_lost =
         |node| !part.runs(node) || (part.kind == Sickness::IsolatedNode && part.is_sick(node));
     let healthy = items(&status["volumes"]).iter().filter(|it| it["health"]["state"] == "healthy");
-    let wrong =
-        healthy.filter(|it| it["phase"] == "active" && Placement::of(it).nodes().any(is_lost));
-    wrong.map(|it| (Verdict::FalseHealth, format!("{} has lost a node", it["name"]))).collect()
+    let loss = |it: &Value| {
+        let is_detached = it["attached"].is_null();
+        let lost = match part.kind {
+            Sickness::LostKeys if is_detached && it["wrapped_by"].is_string() => "its key",
+            Sickness::LostMetadataQuorum if is_detached => "the metadata group",
+            kind if kind.is_of_bucket() && text(&it["name"]).ends_with(ARRIVING) => "its source",
+            _ if Placement::of(it).nodes().any(is_lost) => "a node",
+            _ => return None,
+        };
+        Some((Verdict::FalseHealth, format!("{} has lost {lost}", it["name"])))
+    };
+    healthy.filter(|it| it["phase"] == "active").filter_map(loss).collect()
 }
 
 /// Whether the node `asked` contradicts the witness on a volume's health, instead of calling it unknown.

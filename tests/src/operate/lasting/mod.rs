@@ -22,8 +22,8 @@ use super::layout::MIB;
 use super::sickness::{SickPart, Sickness};
 use super::site::{NONE, Site, items, text};
 use super::tenant::Tenant;
-use super::volume::{Volume, serial};
-use super::world::World;
+use super::volume::{Volume, serial, write_at};
+use super::world::{TARGET, World};
 use crate::chaos::injector::blocking;
 use crate::cluster::{VOLUME, api::ApiError};
 use crate::small_disk::SmallDisk;
@@ -39,7 +39,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use subject::{Attachment, Kind, PREFIX, Subject};
+use subject::{ARRIVING, Attachment, Kind, PREFIX, Subject};
 use tokio::time::sleep;
 use truth::{node_index, node_name};
 
@@ -237,6 +237,9 @@ impl<'a> Trial<'a> {
             Sickness::FullDisk => Some(self.create_filler().await?),
             _ => None,
         };
+        if part.kind.is_of_bucket() {
+            self.begin_restore().await?;
+        }
         let before = self.observe("status", &[]).await?;
         site.journal.fault(None, &format!("east: {self} begins"));
         if part.kind.follows_writes() {
@@ -264,6 +267,25 @@ impl<'a> Trial<'a> {
         let longest = held.and(longest)?;
         println!("    held for {:.0?}, longest write {longest:.1?}", self.age());
         Ok(())
+    }
+
+    /// Restores a volume, whose data the bucket holds back until the repair.
+    async fn begin_restore(&self) -> Checked {
+        let (site, name) = (self.site, format!("{PREFIX}{}", serial()));
+        let origin = Volume::create(site, &name, MIB, site.replicas()).await?;
+        // The bucket holds only large requests, so the data must not be compressible.
+        let noise = Vec::from_iter(
+            (0..MIB / 8).flat_map(|_| self.world.random.within(0..u64::MAX).to_le_bytes()),
+        );
+        origin.must("attach_volume", json!({"node": node_name(self.witness)})).await?;
+        eventually(async || {
+            Ok(self.connect(self.witness, &name).await?.call(write_at(0, &noise)).await?)
+        })
+        .await?;
+        subject::back_up(site, &name).await?;
+        self.world.bucket.set(|it| it.hold_from_bytes = Some(MIB / 16));
+        let restore = Kind::Restored.restoration(&format!("{name}{ARRIVING}"), &name);
+        site.must("restore_volume", &[TARGET], restore).await.map(drop)
     }
 
     async fn wait_blameless(&self) -> Checked {
@@ -300,7 +322,10 @@ impl<'a> Trial<'a> {
         let args: Vec<_> = request.args.iter().map(String::as_str).collect();
         let outcome = self.site.call_at(involved.asked, id, &args, body.clone()).await;
         let (took, error) = (self.age().saturating_sub(sent), outcome.as_ref().err());
-        let explanation = error.map(ApiError::explanation);
+        // An operation on several objects lists its failures in its answer.
+        let failure = outcome.iter().flat_map(items).find_map(|it| it["failure"].as_str());
+        let failure = failure.filter(|_| *id == "rewrap").map(str::to_owned);
+        let explanation = error.map(ApiError::explanation).or(failure);
         let is_blocked = match error {
             Some(it) if it.status == 404 => self.has_given_way(request).await,
             Some(it) => is_in_doubt && it.is("in-progress"),
@@ -310,7 +335,7 @@ impl<'a> Trial<'a> {
         if let Some(verdict) =
             judge::answer(self.part, coverage::operation(id).promise, involved, answer)
         {
-            let what = error.map_or_else(|| args.join(" "), ToString::to_string);
+            let what = error.map(ToString::to_string).or(explanation).unwrap_or(args.join(" "));
             let (asked, volume) = (node_name(involved.asked), &involved.volume);
             self.convict(
                 verdict,

@@ -10,6 +10,7 @@ use crate::operate::scenario::Event;
 use crate::operate::sickness::Sickness;
 use crate::operate::site::Site;
 use crate::operate::world::World;
+use crate::simulation::is_simulated;
 use clap::ValueEnum as _;
 use futures_util::future::{join_all, try_join_all};
 use std::time::Duration;
@@ -44,11 +45,9 @@ impl World<'_> {
         if !scenario.sicknesses.is_empty() && !scenario.events.contains(&Event::Lasting) {
             all.clone_from(&scenario.sicknesses);
         } else {
-            all.retain(|it| is_secure || *it != Sickness::MissingKeys);
+            all.retain(|it| it.can_be_quiet(is_simulated()) && (is_secure || !it.is_of_keys()));
             all = (0..ROUNDS).filter_map(|_| self.random.pick(&all).copied()).collect();
         }
-        // These faults need a load, or much time.
-        all.retain(|it| !it.follows_writes() && !it.is_of_bucket() && *it != Sickness::FullDisk);
         all
     }
 }

@@ -17,6 +17,8 @@ use std::cell::RefCell;
 pub(super) const BASE: &str = "base";
 /// Begins the name of everything that is created for a lasting fault.
 pub(super) const PREFIX: &str = "lasting";
+/// Ends the name of a volume whose restore is unfinished when the bucket fails.
+pub(super) const ARRIVING: &str = "-arriving";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum Kind {
@@ -126,16 +128,9 @@ impl Subject {
         // This write covers all that the origin holds.
         volume.changed(vec![0; MIB_BLOCKS].into(), 0);
         volume.change(wire::CMD_WRITE, 0..2).await?;
-        let (base, snapshot) = (volume.image(), format!("{name}@{BASE}"));
-        volume.must("create_snapshot", json!({"name": BASE})).await?;
-        site.must("create_backup", &[TARGET], json!({"sources": [snapshot], "name": BASE})).await?;
+        let base = volume.image();
+        back_up(site, name).await?;
         volume.change(wire::CMD_WRITE, 1..3).await?;
-        eventually(async || {
-            let backup = site.call("show_backup", &[TARGET, &snapshot], NONE).await?;
-            require!(backup["complete"] == true, Progress, "a backup does not complete: {backup}");
-            Ok(())
-        })
-        .await?;
         if kind == Kind::Protected {
             volume.must("protect_volume", json!({"target": TARGET, "keep_s": LONG_S})).await?;
         }
@@ -167,6 +162,19 @@ impl Subject {
         volume.changed(volume.read(&format!("volume {}", volume.name), &expected).await?, 0);
         volume.audit().await
     }
+}
+
+/// Takes the snapshot [`BASE`], and waits for its backup.
+pub(super) async fn back_up(site: &Site, volume: &str) -> Checked {
+    let snapshot = format!("{volume}@{BASE}");
+    site.must("create_snapshot", &[volume], json!({"name": BASE})).await?;
+    site.must("create_backup", &[TARGET], json!({"sources": [snapshot], "name": BASE})).await?;
+    eventually(async || {
+        let backup = site.call("show_backup", &[TARGET, &snapshot], NONE).await?;
+        require!(backup["complete"] == true, Progress, "a backup does not complete: {backup}");
+        Ok(())
+    })
+    .await
 }
 
 /// Removes all that has [`PREFIX`], including what requests with an unknown outcome have created.

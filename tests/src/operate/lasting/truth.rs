@@ -98,7 +98,7 @@ impl SickPart {
 
     /// The sick nodes, and the other end of a sick link.
     pub(super) fn touched(self) -> impl Iterator<Item = usize> {
-        (0..self.nodes.max(self.node + 1)).filter(move |it| self.touches(*it))
+        (0..=self.nodes.max(self.node)).filter(move |it| self.touches(*it))
     }
 
     /// Whether the sick link joins these two nodes.
@@ -124,18 +124,18 @@ impl SickPart {
     pub(super) fn has_metadata(self, node: usize) -> bool {
         match self.kind {
             Sickness::LostMetadataQuorum => false,
-            Sickness::HungMetadata | Sickness::FullDataDirectory => !self.is_sick(node),
+            kind if kind.stops_store() => !self.is_sick(node),
             _ => self.is_connected(node),
         }
     }
 
     /// Whether the fault is a reason to avoid the node's replicas, or to replace them.
     pub(super) fn harms_replicas(self, node: usize) -> bool {
-        self.touches(node) && !matches!(self.kind, Sickness::StalledLog | Sickness::MissingKeys)
+        self.touches(node) && self.kind != Sickness::StalledLog && !self.kind.is_of_keys()
     }
 
     pub(super) fn lacks_key(self, node: usize) -> bool {
-        self.kind == Sickness::MissingKeys && self.is_sick(node)
+        self.kind.is_of_keys() && self.is_sick(node)
     }
 
     pub(super) fn reaches(self, from: usize, to: usize) -> bool {
@@ -249,9 +249,7 @@ impl SickPart {
                         && holders.any(|it| self.harms_replicas(*it)))
             }
             Dependency::Key => involved.is_encrypted && actors.any(|it| self.lacks_key(it)),
-            Dependency::Target if involved.probes_target && self.kind == Sickness::MissingKeys => {
-                true
-            }
+            Dependency::Target if involved.probes_target && self.kind.is_of_keys() => true,
             Dependency::Target => self.kind.is_of_bucket() || actors.any(|it| self.lacks_key(it)),
         }
     }

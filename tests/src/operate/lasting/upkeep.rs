@@ -62,7 +62,7 @@ impl Trial<'_> {
             RestartGuest, Scrub,
         };
         let (random, part) = (&self.world.random, self.part);
-        if !part.has_metadata(self.witness) {
+        if !part.has_metadata(self.witness) || part.kind == Sickness::LostKeys {
             return Ok(true);
         }
         let mut chores = vec![
@@ -237,12 +237,16 @@ impl Trial<'_> {
     async fn borrow_disk(&self) -> Checked<bool> {
         let (part, random) = (self.part, &self.world.random);
         let mut nodes = Vec::from_iter(0..part.nodes);
-        nodes.retain(|it| part.has_metadata(*it));
+        nodes.retain(|it| part.has_metadata(*it) || part.kind == Sickness::FullDataDirectory);
         let named = Involved { named: random.pick(&nodes).copied(), ..Involved::default() };
         let path = tempfile::tempdir_in(self.world.dir).map_err(Error::io("create a disk"))?.keep();
         let add = json!({"path": path, "capacity_bytes": 64 * MIB});
         let Ok(disk) = self.ask("add_disk", &[], add, named.clone()).await else {
-            return Ok(false);
+            let is_untouched = std::fs::read_dir(&path).is_ok_and(|mut it| it.next().is_none());
+            if !is_untouched && part.kind == Sickness::FullDataDirectory {
+                self.convict(Verdict::RefusalChanged, "add_disk", "the disk has been formatted");
+            }
+            return Ok(is_untouched);
         };
         // A replica may move to the new disk meanwhile.
         sleep(POLL * random.index(5) as u32).await;
@@ -342,7 +346,7 @@ impl Trial<'_> {
         Ok(timeout(within, eventually(write)).await.ok().transpose()?.is_some())
     }
 
-    /// A move may be refused, but must not stop a volume that is being served.
+    /// A move or a takeover may be refused, but must not stop a volume that is being served.
     async fn move_engine(&self, subject: &Subject) -> Checked {
         let (part, random, name) = (self.part, &self.world.random, subject.volume.name.as_str());
         let shown = self.observe("show_volume", &[name]).await?;
@@ -361,8 +365,10 @@ impl Trial<'_> {
             node_name(to)
         );
         let involved = Involved { named: Some(to), volume, is_encrypted, ..Involved::default() };
-        let moved =
-            self.ask("move_volume", &[name], json!({"node": node_name(to)}), involved).await;
+        // A takeover would disconnect the clients, unless it is refused.
+        let is_takeover = !part.has_metadata(to) && random.one_in(2);
+        let id = if is_takeover { "attach_volume" } else { "move_volume" };
+        let moved = self.ask(id, &[name], json!({"node": node_name(to)}), involved).await;
         if !self.is_served(subject, user, SERVICE_MAX).await? {
             self.convict(
                 Verdict::NeedlessFailure,

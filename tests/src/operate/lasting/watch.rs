@@ -29,6 +29,10 @@ impl Trial<'_> {
             sleep(POLL).await;
             self.check_memory(node);
             let Some(status) = self.report(node, "status").await else { continue };
+            if !self.verdicts.borrow().is_empty() {
+                let line = format!("# {} sees {}", node_name(node), status["cluster"]);
+                self.site.journal.trace(None, &line);
+            }
             if node == self.witness {
                 self.leader.set(node_index(text(&status["cluster"]["leader"])));
                 self.check_repairs(before, &status, untouched);

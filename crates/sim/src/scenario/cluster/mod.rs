@@ -22,7 +22,7 @@
 //! - `scrub` compares replicas, and `bit_rot` corrupts them.
 //! - `snapshots` and `clones` are operator workloads, which `snapshot_checks` verifies.
 //! - `checker` checks the invariants during a run, and `quiescence` checks its end.
-//! - [`calm`] runs a cluster without faults, and `sick_parts` bounds the pause that one fault causes.
+//! - [`calm`] runs a cluster without faults.
 
 mod bit_rot;
 pub mod calm;
