@@ -51,7 +51,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: Volume {{ $labels.volume }} has lost a majority of its replicas.
+          summary: Volume {{ $labels.volume }} is unavailable, or one more failure can make it so.
           runbook_url: file:///usr/share/doc/holdfast/runbook.md#holdfastvolumeindanger
       - alert: HoldfastVolumeDegraded
         expr: max by (job, namespace, volume) (holdfast_volume_health) > 0 < 3

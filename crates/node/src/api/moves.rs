@@ -83,8 +83,11 @@ async fn require_working_stores(
     nodes: Vec<NodeId>,
     change: String,
 ) -> Result<(), ErrorBody> {
-    let vitals = cluster.vitals(nodes.clone()).await;
-    let hung = nodes.into_iter().find(|it| vitals.get(it).is_some_and(Vitals::is_store_hung));
+    let (vitals, faults) =
+        tokio::join!(cluster.vitals(nodes.clone()), cluster.metadata_faults(nodes.clone()));
+    let hung = nodes
+        .into_iter()
+        .find(|it| faults.contains_key(it) || vitals.get(it).is_some_and(Vitals::is_store_hung));
     let Some(node) = hung.map(|it| name_of(cluster, it)) else { return Ok(()) };
     let message = format!(
         "node {node} would not learn of {change}, because its metadata store hangs or is full"
@@ -145,7 +148,7 @@ async fn require_fit(cluster: &Cluster, volume: &Volume, engine: NodeId) -> Resu
     Box::pin(require_working_stores(cluster, vec![engine], change)).await
 }
 
-/// Refuses a further node for an attached volume if the engine's node would not admit its clients.
+/// Refuses a further node for an attached volume if it or the engine's node would not admit its clients.
 pub(super) async fn check_new_user(
     cluster: &Cluster,
     volume: &Volume,
@@ -157,7 +160,8 @@ pub(super) async fn check_new_user(
         return Ok(());
     };
     let change = format!("a further node for volume {}", volume.name);
-    Box::pin(require_working_stores(cluster, vec![engine], change)).await
+    let nodes = [engine, node].into_iter().filter(|it| !cluster.catalogue().is_restricted(*it));
+    Box::pin(require_working_stores(cluster, nodes.collect(), change)).await
 }
 
 /// Starts or ends a relay. Returns a notice if there was none to end.

@@ -215,6 +215,7 @@ pub(super) fn failed(cluster: &Cluster, error: CreateError) -> ErrorBody {
         CreateError::NoHolder(_)
         | CreateError::NoQuorum(..)
         | CreateError::BelowMinimum(..)
+        | CreateError::NotServing(..)
         | CreateError::Engine(..)
         | CreateError::Interrupted(_) => {
             let remedy = "nothing was changed; see `holdfast volume show`, and try again";

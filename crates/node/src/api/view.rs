@@ -49,6 +49,8 @@ pub(super) struct ClusterView {
     meta: MetaStatus,
     reports: BTreeMap<NodeId, Result<NodeReport, QueryError>>,
     spaces: BTreeMap<DriveId, SpaceReport<DriveId>>,
+    /// The parts without space. Another part of their drive may have some.
+    full_parts: Vec<holdfast_types::DiskId>,
     /// The space that only snapshots hold on each disk.
     snapshot_bytes: BTreeMap<DriveId, u64>,
     /// The data in the trash on each drive that is short of space.

@@ -127,12 +127,23 @@ impl Cluster {
     /// Whether the claim of a new volume would succeed once the trash has given way. Only the drives
     /// know what they can promise, so this makes the claim and releases it.
     pub(crate) async fn could_claim(&self, volume: &Volume) -> bool {
+        self.could_claim_and(volume, ClaimPurpose::Size, 0).await
+    }
+
+    /// Like [`Self::could_claim`] for any purpose. A drive on which the trash must give way also has to
+    /// provide `further_bytes`, for the next step of the same request.
+    pub(crate) async fn could_claim_and(
+        &self,
+        volume: &Volume,
+        purpose: ClaimPurpose,
+        further_bytes: u64,
+    ) -> bool {
         if !volume.has_reserved_space() {
             return true;
         }
         let began = Instant::now();
         loop {
-            let (claims, cluster) = (Claims::of(volume, ClaimPurpose::Size), self.clone());
+            let (claims, cluster) = (Claims::of(volume, purpose), self.clone());
             // The task releases the claim even if the request is cancelled.
             let tried = tokio::spawn(async move {
                 let states = claims.send(&cluster, ReservedQuery::Claim).await;
@@ -140,8 +151,10 @@ impl Cluster {
                 states
             });
             let Ok(states) = tried.await else { return false };
+            let mut short = shortages(&states);
+            short.iter_mut().for_each(|it| it.missing_bytes += further_bytes);
             let fits = is_confirmed(volume, &states)
-                && self.trash_covers(&shortages(&states), &volume.backups.spared).await;
+                && self.trash_covers(&short, &volume.backups.spared).await;
             // A drive may be short only until it has applied its log.
             if fits || began.elapsed() >= SHORT_MAX {
                 return fits;

@@ -1,7 +1,7 @@
 //! Finds the wrapping keys that no node can use, without which a volume cannot be attached.
 
 use super::{Security, volume_keys};
-use crate::{cluster::Cluster, peer::QueryError};
+use crate::cluster::Cluster;
 use futures_util::future::join_all;
 use holdfast_keys::wrapped_by;
 use holdfast_meta::{Catalogue, Volume};
@@ -81,13 +81,10 @@ fn needed_key(catalogue: &Catalogue, volume: &Volume) -> Option<String> {
     catalogue.wrapped_key(volume.id).filter(|_| is_idle).map(wrapped_by)
 }
 
-/// Returns each node's refusal, unless a node has the key or gives no answer.
+/// Returns why each node cannot use the key, unless one can. A silent node cannot attach a volume either.
 async fn refusals(cluster: &Cluster, volume: VolumeId) -> Option<Vec<(NodeId, String)>> {
     let refusal = |node| async move {
-        match volume_keys::can_serve(cluster, node, volume).await.err()?.cause {
-            QueryError::Failed(reason) => Some((node, reason)),
-            _ => None,
-        }
+        Some((node, volume_keys::can_serve(cluster, node, volume).await.err()?.cause.to_string()))
     };
     // This node has the key in most clusters, so that no other is asked.
     let own = refusal(cluster.me.id).await?;

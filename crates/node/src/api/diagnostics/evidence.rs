@@ -58,7 +58,15 @@ pub(super) async fn of_volume(context: &NodeContext, volume: &Volume) -> Evidenc
     let keys =
         join_all(key_nodes.into_iter().map(|node| key_error(&context.cluster, node, volume.id)));
     let measured = measure(&context.cluster, &mut evidence, nodes, &traced);
-    let (keys, ()) = tokio::join!(keys, measured);
+    let (mut keys, ()) = tokio::join!(keys, measured);
+    if volume.attached.is_none() && !keys.is_empty() && keys.iter().all(|it| it.1.is_some()) {
+        // The key may be on other nodes only, such as idle compute nodes.
+        let catalogue = context.cluster.catalogue();
+        let others = catalogue.all_nodes().filter(|it| !it.is_restricted()).map(|it| it.id);
+        let others: Vec<_> = others.filter(|node| keys.iter().all(|it| it.0 != *node)).collect();
+        let asked = others.into_iter().map(|node| key_error(&context.cluster, node, volume.id));
+        keys.extend(join_all(asked).await.into_iter().filter(|it| it.1.is_none()));
+    }
     evidence.volumes[0].keys = keys;
     evidence
 }

@@ -58,6 +58,9 @@ async fn create_new(
     };
     let source_bytes = snapshot.as_ref().map_or(volume.size_bytes, |it| it.size_bytes);
     let (mut wanted, rules) = build_spec(&context.cluster, name, create, &volume, source_bytes)?;
+    if snapshot.is_none() && create.reserve {
+        require_room(&context.cluster, &volume, wanted.size_bytes).await?;
+    }
     if create.stripes.is_some_and(|count| count != volume.id.stripe_count()) {
         let create = CreateVolume {
             size_bytes: wanted.size_bytes,
@@ -117,6 +120,25 @@ async fn create_new(
     });
     let id = errors::volume(&context.cluster, name.as_str())?.id;
     Ok(volumes::both(degraded, volumes::wait_ready(&context.cluster, id).await?))
+}
+
+/// Refuses a reserved clone whose snapshot would take from the trash without leaving space for the clone.
+async fn require_room(
+    cluster: &Cluster,
+    source: &Volume,
+    size_bytes: u64,
+) -> Result<(), ErrorBody> {
+    let purpose = holdfast_replica::ClaimPurpose::Snapshot;
+    if cluster.catalogue().trash().next().is_none()
+        || Box::pin(cluster.could_claim_and(source, purpose, size_bytes)).await
+    {
+        return Ok(());
+    }
+    let cause = format!(
+        "the available disks of volume {} cannot reserve space for both a snapshot and a clone",
+        source.name
+    );
+    Err(failed(cluster, create::CreateError::Reserved(cause)))
 }
 
 /// Creates a clone with other stripes than its source. It cannot share the data, and so copies it.

@@ -4,6 +4,7 @@ use super::ClusterView;
 use crate::{
     cluster::{REPORT_MAX, Scope},
     context::NodeContext,
+    diagnostics::diagnosis::FULL_BELOW_BYTES,
     diagnostics::diagnosis::{Conditions, Evidence},
     frontends::portals,
     peer::QueryError,
@@ -37,6 +38,8 @@ impl ClusterView {
         if cluster.find_detours(missing).await {
             (reports, spaces) = tokio::join!(cluster.try_reports(scope), cluster.disk_space(scope));
         }
+        let full_parts =
+            spaces.iter().filter(|it| it.free_bytes < FULL_BELOW_BYTES).map(|it| it.disk).collect();
         let mut spaces = crate::storage::space::by_drive(spaces);
         // The view finds a replica's space by binary search.
         spaces.iter_mut().for_each(|space| space.replicas.sort_unstable());
@@ -54,6 +57,7 @@ impl ClusterView {
             meta: cluster.meta.status(),
             reports,
             spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
+            full_parts,
             silent_ms,
             unopened: context.disks.unopened(),
             fill_limits: context.rules.fill_limits,

@@ -169,6 +169,7 @@ impl ClusterView {
         let replicas = stripe.set.all().enumerate().map(|(at, replica)| ReplicaEvidence {
             node: replica.node,
             disk: replica.disk.drive(),
+            is_part_full: self.full_parts.contains(&replica.disk),
             voter: at < stripe.set.members.len(),
             state: self.replica_state(stripe, replica),
             last: self.replica(replica.node, replica.replica).map(|held| held.last),

@@ -43,10 +43,12 @@ pub(super) async fn find(cluster: &Cluster) -> BTreeSet<VolumeId> {
                 .all()
                 .any(|it| !good_disks.contains(&it.disk) || replicas.contains(&it.replica))
     };
+    let can_attach =
+        super::stale_reason(&cluster.meta.status()).is_none() && !cluster.is_store_hung();
     let is_suspect = |volume: &&Volume| {
         volume.stripes().any(is_unhealthy)
             || volume.missing_stripes().next().is_some()
-            || volume.attached.is_some_and(|attached| !answered.contains(&attached.node))
+            || volume.attached.map_or(!can_attach, |attached| !answered.contains(&attached.node))
             || volume.revert.is_some()
             || volume.labels.contains_key(SHARE_STATE_LABEL)
     };

@@ -7,11 +7,12 @@ use super::{abandon::abandon, engine_nodes, propose};
 use crate::{
     clock::now,
     cluster::{Cluster, SnapshotCallError},
+    peer::NodeReport,
 };
 use holdfast_engine::runtime::{PAUSE_MS_MAX, SnapshotAction, SnapshotError};
 use holdfast_meta::{
     Catalogue, ProposeError, Rejected, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart,
-    SnapshotRejection, SnapshotStage, Volume, VolumeName,
+    SnapshotRejection, SnapshotStage, StripeRef, Volume, VolumeName,
 };
 use holdfast_replica::{ClaimPurpose, REPLICAS_PER_DISK_MAX};
 use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, VolumeId};
@@ -44,6 +45,8 @@ pub(crate) enum CreateError {
     NoQuorum(VolumeName, SnapshotCallError),
     #[error("fewer than the minimum of {1} replicas of volume {0} are available")]
     BelowMinimum(VolumeName, u8),
+    #[error("the engine of volume {0} cannot take the snapshot: it {1}")]
+    NotServing(VolumeName, String),
     #[error("the engine of volume {0} did not take the snapshot: {1}")]
     Engine(VolumeName, SnapshotCallError),
     #[error("the snapshot of volume {0} was interrupted by an engine restart or a timeout")]
@@ -138,8 +141,11 @@ async fn check_nodes(cluster: &Cluster, id: VolumeId) -> Result<(), CreateError>
     let catalogue = cluster.catalogue();
     let Some(volume) = catalogue.volume(id) else { return Ok(()) };
     if let Some(attached) = volume.attached {
-        let answer = cluster.summary(attached.node).await;
-        answer.map_err(|cause| CreateError::Engine(volume.name.clone(), cause.into()))?;
+        let report = cluster.volume_report(attached.node, id).await;
+        let report =
+            report.map_err(|cause| CreateError::Engine(volume.name.clone(), cause.into()))?;
+        let obstacle = volume.stripes().find_map(|it| engine_obstacle(&catalogue, it, &report));
+        return obstacle.map_or(Ok(()), |it| Err(CreateError::NotServing(volume.name.clone(), it)));
     }
     for stripe in volume.stripes() {
         let (minimum, mut running) = (catalogue.minimum_in_force(stripe), 0);
@@ -154,6 +160,22 @@ async fn check_nodes(cluster: &Cluster, id: VolumeId) -> Result<(), CreateError>
         }
     }
     Ok(())
+}
+
+/// Why the stripe's engine could not commit a record now, according to the `report` of its node.
+fn engine_obstacle(
+    catalogue: &Catalogue,
+    stripe: StripeRef<'_>,
+    report: &NodeReport,
+) -> Option<String> {
+    let Some(engine) = report.engine(stripe.id).filter(|it| it.serving) else {
+        let reason = report.waiting.iter().find(|it| it.0.volume() == stripe.volume.id);
+        return Some(reason.map_or("has not started", |it| &it.1).to_owned());
+    };
+    let needed =
+        usize::from(catalogue.minimum_in_force(stripe)).max(stripe.set.members.len() / 2 + 1);
+    let in_sync = engine.members.iter().filter(|it| it.state.is_current()).count();
+    (in_sync < needed).then(|| format!("has {in_sync} replicas in sync, and needs {needed}"))
 }
 
 /// Completes the intents in `snapshots`, or new ones if there are none.

@@ -83,7 +83,8 @@ pub(super) fn nodes(report: &mut Report<'_>) {
                 NO_QUORUM,
                 "Repair the data directories of the voters with a metadata fault, or free space for \
                  them, and do not restart those nodes before. Start any voters that are down. Attached \
-                 volumes keep serving while they have a quorum of replicas.",
+                 volumes keep serving while they have a quorum of replicas. If a majority of the voters is \
+                 permanently lost, see `holdfast cluster recover --help`.",
             ),
             true => (
                 "This node is still starting, and is not part of a cluster yet.",

@@ -143,6 +143,8 @@ pub(crate) struct StripeEvidence {
 pub(crate) struct ReplicaEvidence {
     pub(crate) node: NodeId,
     pub(crate) disk: DriveId,
+    /// Its part of the drive has no space.
+    pub(crate) is_part_full: bool,
     pub(crate) voter: bool,
     pub(crate) state: ReplicaState,
     /// The last LSN in its log.

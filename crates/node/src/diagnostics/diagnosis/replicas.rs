@@ -74,7 +74,7 @@ impl ReplicaEvidence {
 
     fn lacks_space(&self, evidence: &Evidence) -> bool {
         let available = evidence.disks.get(&self.disk).and_then(|disk| disk.available_bytes);
-        available.is_some_and(|bytes| bytes < FULL_BELOW_BYTES)
+        self.is_part_full || available.is_some_and(|bytes| bytes < FULL_BELOW_BYTES)
     }
 
     fn is_available(&self) -> bool {
@@ -430,7 +430,9 @@ fn obstacle(evidence: &Evidence, replica: &ReplicaEvidence, node: &str) -> (&'st
 
 /// Reports a replica that the volume should have and that no disk has taken.
 fn placement(report: &mut Report<'_>, volume: &StripeEvidence) {
-    if volume.replicas.len() >= volume.replicas_wanted {
+    // Without a quorum, which has its own condition, nobody looks for a disk.
+    let awaits_quorum = volume.lacks_quorum() && volume.placement_problem.is_none();
+    if volume.replicas.len() >= volume.replicas_wanted || awaits_quorum {
         return;
     }
     let (name, have) = (&volume.name, volume.replicas.len());

@@ -68,6 +68,7 @@ fn healthy() -> Evidence {
             .disks
             .insert(disk, DiskEvidence { node, path, available_bytes, ..Default::default() });
         volume.replicas.push(ReplicaEvidence {
+            is_part_full: false,
             node,
             disk,
             voter: true,
