@@ -32,13 +32,10 @@ mod tests {
     use super::*;
 
     /// The operations that no step sends by their id, each with the reason.
-    const EXCUSED: [(&str, &str); 2] = [
-        (
-            "join_cluster",
-            "a member refuses it, and each node joins through its seeds when it starts",
-        ),
-        ("rotate_keys", "each phase of a secure campaign sends it through the command line"),
-    ];
+    const EXCUSED: [(&str, &str); 1] = [(
+        "join_cluster",
+        "a member refuses it, and each node joins through its seeds when it starts",
+    )];
 
     #[test]
     fn every_api_operation_is_exercised_or_exempt() {

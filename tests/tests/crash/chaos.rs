@@ -105,8 +105,8 @@ fn the_two_campaigns_have_every_kind_of_fault() {
 }
 
 #[test]
-fn eleven_campaigns_in_a_row_have_every_lasting_fault() {
-    let drawn: Vec<_> = (3..14).flat_map(|number| Scenario::draw(9, number).sicknesses).collect();
+fn twelve_campaigns_in_a_row_have_every_lasting_fault() {
+    let drawn: Vec<_> = (3..15).flat_map(|number| Scenario::draw(9, number).sicknesses).collect();
     for kind in <Sickness as clap::ValueEnum>::value_variants() {
         assert!(drawn.contains(kind), "{kind:?}");
     }

@@ -115,6 +115,10 @@ const FAULTS: &[(Change, Change)] = &[
     (|it| set_replica(it, 2, "catching-up"), heal_replicas),
     (|it| db(it).replicas_wanted = 4, |it| db(it).replicas_wanted = 3),
     (
+        |it| (db(it).replicas_wanted, db(it).waiting_maintenance) = (4, Some((node(1), "attaching".into()))),
+        |it| db(it).replicas_wanted = 3,
+    ),
+    (
         |it| (db(it).not_serving, db(it).replicas[1].voter) = (text(), false),
         |it| (db(it).not_serving, db(it).replicas_wanted) = (None, 2),
     ),
