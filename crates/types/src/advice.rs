@@ -158,6 +158,8 @@ commands! {
         "volume recover {volume} --accept-data-loss --from {replica} --accept-mixed-stripes {stripes} --if-id {id} {seen}";
     attach(volume: Export, node: Node, id: Id, seen: Attachment) =
         "volume attach {volume} --node {node} --if-id {id} {seen}";
+    take_over(volume: Export, id: Id, seen: Attachment) =
+        "volume attach {volume} --node NODE --if-id {id} {seen} --if-unserved";
     detach(volume: Export, id: Id, seen: Attachment) = "volume detach {volume} --if-id {id} {seen}";
     detach_from(volume: Export, node: Node, id: Id, seen: Attachment) =
         "volume detach {volume} --node {node} --if-id {id} {seen}";
@@ -167,6 +169,8 @@ commands! {
         "volume move {volume} --node NODE --if-id {id} {seen}";
     set_minimum(volume: Volume, minimum: Count, id: Id, seen: Count) =
         "volume replicas {volume} --min-replicas {minimum} --if-id {id} --if-min-replicas {seen}";
+    resume_writes(volume: Volume, minimum: Count, id: Id, seen: Count) =
+        "volume replicas {volume} --min-replicas {minimum} --if-id {id} --if-min-replicas {seen} --if-below-minimum";
     qos(volume: Volume, id: Id) = "volume qos {volume} --if-id {id}";
     set_weight(volume: Volume, id: Id) = "volume qos {volume} --weight N --if-id {id}";
     read_across_zones(volume: Volume, id: Id) =
@@ -207,6 +211,6 @@ commands! {
     take_over_disk(path: Path) = "disk add {path} --take-over";
     drain_disk(disk: Disk) = "disk drain {disk}";
     undrain_disk(disk: Disk) = "disk undrain {disk}";
-    remove_disk(disk: Disk) = "disk remove {disk}";
+    remove_disk(disk: Disk) = "disk remove {disk} --if-retired";
     recover_cluster(data_dir: Path) = "cluster recover --data-dir {data_dir}";
 }

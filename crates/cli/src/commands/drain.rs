@@ -37,11 +37,9 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
         DrainTarget::Node(node, id) => {
             (node.to_owned(), advice::remove_node(id), advice::uncordon(id))
         }
-        DrainTarget::Disk(id) => (
-            format!("disk {id}"),
-            advice::remove_disk(id) + " --if-retired",
-            advice::undrain_disk(id),
-        ),
+        DrainTarget::Disk(id) => {
+            (format!("disk {id}"), advice::remove_disk(id), advice::undrain_disk(id))
+        }
     };
     let give_up = |cause: &str| {
         format!("the drain of {name} cannot finish: {cause}. It stays draining until `{cancel}`")

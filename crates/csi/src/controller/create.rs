@@ -4,7 +4,7 @@ use super::{ControllerService, describe, source};
 use crate::{
     capability::VolumeUsageMode,
     ids::volume_name,
-    parameters::{Encryption, Parameters},
+    parameters::{ENCRYPTION, Encryption, Parameters},
     proto,
     status::{missing, of_api},
     topology,
@@ -188,6 +188,10 @@ impl ControllerService {
             self.apply_policy(name, policy).await?;
         }
         let mut volume_context = asked.parameters.context.clone();
+        if volume.wrapped_by.is_some() && asked.parameters.encryption != Encryption::Luks {
+            // The copy of an encrypted volume is encrypted, even if its class says `none`.
+            volume_context.remove(ENCRYPTION);
+        }
         let pending = asked.create.min_replicas.filter(|least| *least > volume.min_replicas);
         volume_context.extend(pending.map(|least| (PENDING_MINIMUM.to_owned(), least.to_string())));
         let content_source = asked.source.clone();

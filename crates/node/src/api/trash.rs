@@ -254,7 +254,7 @@ fn missing_replicas(volume: &Volume, name: &VolumeName) -> Option<String> {
     Some(match left < usize::from(minimum) {
         true => format!(
             "{rebuilt}; writes wait until it has {minimum}, unless you lower its minimum ({})",
-            advice::set_minimum(name, &left, &volume.id, &minimum) + " --if-below-minimum"
+            advice::resume_writes(name, &left, &volume.id, &minimum)
         ),
         false => rebuilt,
     })

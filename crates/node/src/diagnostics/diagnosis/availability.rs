@@ -290,7 +290,7 @@ fn failed_disk_remedy(evidence: &Evidence, disk: DriveId, node: &str) -> String 
          Replicas that have a readable copy are rebuilt as soon as another disk can take them \
          (`holdfast disk add`). Keep the disk and its contents until its volumes are healthy, and \
          then run `{remove_disk}`.",
-        remove_disk = advice::remove_disk(&disk) + " --if-retired"
+        remove_disk = advice::remove_disk(&disk)
     )
 }
 

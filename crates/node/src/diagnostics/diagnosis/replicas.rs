@@ -131,8 +131,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         volume.engine.zip(volume.not_serving.as_ref()).filter(|_| !lacks_key)
     {
         let node = evidence.name(engine);
-        let attach =
-            advice::attach(&name, "NODE", &volume.shown_id, &volume.attachment) + " --if-unserved";
+        let attach = advice::take_over(&name, &volume.shown_id, &volume.attachment);
         let (summary, remedy) = match evidence.is_up(engine) {
             false if report.blames(Component::Node(engine), &[Cause::NetworkPartition]) => (
                 format!(
@@ -200,8 +199,7 @@ fn copies(report: &mut Report<'_>, volume: &StripeEvidence) {
             format!(
                 "{restore} Writes then resume. To accept the risk of fewer copies instead, run \
                  `{set_minimum}`.",
-                set_minimum = advice::set_minimum(&name, &have, &volume.shown_id, minimum)
-                    + " --if-below-minimum"
+                set_minimum = advice::resume_writes(&name, &have, &volume.shown_id, minimum)
             ),
         )
     } else if volume.runs_on_one_copy() {
