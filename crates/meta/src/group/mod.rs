@@ -137,18 +137,17 @@ impl MetaGroup {
     }
 
     /// Commits and applies `command`, forwarding it to the leader if necessary. It is retried until
-    /// it is answered, and applied at most once. On return, the local catalogue includes it, unless
-    /// this node was partitioned just then.
+    /// it is answered, and applied at most once. On success, the local catalogue includes it.
     ///
     /// # Errors
-    /// The command was rejected or needs a higher feature level, the group is unavailable, or the
-    /// outcome is still unknown after `within`.
+    /// The command was rejected or needs a higher feature level, the group is unavailable, or this
+    /// node has not learnt and applied the outcome after `within`.
     pub async fn propose(
         &self,
         command: Command,
         within: Duration,
     ) -> Result<CommandOutcome, ProposeError> {
-        self.inner.commit(command, within, within).await
+        self.inner.propose(command, within).await
     }
 
     /// Like [`propose`](Self::propose), for a caller that needs only the outcome. It waits only
@@ -162,7 +161,7 @@ impl MetaGroup {
         within: Duration,
     ) -> Result<CommandOutcome, ProposeError> {
         const APPLY_MAX: Duration = Duration::from_millis(250);
-        self.inner.commit(command, within, APPLY_MAX).await
+        Ok(self.inner.commit(command, within, APPLY_MAX).await?.outcome)
     }
 
     /// Answers a message of another node's [`Transport`]. Takes at most some seconds. `supported`
@@ -376,7 +375,8 @@ impl MetaGroup {
             let text = "the last node of a cluster cannot be removed";
             return Err(Rejected::Text(text.to_owned()).into());
         }
-        self.propose(Command::RemoveNode { node, force }, within).await?;
+        // A node that removes itself may never apply that.
+        self.inner.commit(Command::RemoveNode { node, force }, within, within).await?;
         let mut status = self.watch_status();
         let left = |status: &MetaStatus| !status.changing && !status.addresses.contains_key(&node);
         let gone = status.wait_for(left);

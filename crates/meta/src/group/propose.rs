@@ -19,6 +19,13 @@ const COMMAND_BYTES_MAX: usize = 64 * 1024;
 /// The time that is allowed for the network, in addition to a remote leader's own timeout.
 const NETWORK_ALLOWANCE: Duration = Duration::from_millis(500);
 
+/// A command that the group has accepted.
+pub(crate) struct Committed {
+    pub(crate) outcome: CommandOutcome,
+    /// Whether this node's catalogue includes it.
+    pub(crate) is_applied: bool,
+}
+
 /// The retry state of one request to the leader.
 struct LeaderCall<'a> {
     inner: &'a GroupInner,
@@ -140,12 +147,15 @@ impl GroupInner {
         }
     }
 
+    /// Succeeds only if the local catalogue includes the command. A caller would otherwise take its
+    /// absence there for a later change that has undone it.
     pub(crate) async fn propose(
         &self,
         command: Command,
         within: Duration,
     ) -> Result<CommandOutcome, ProposeError> {
-        self.commit(command, within, within).await
+        let Committed { outcome, is_applied } = self.commit(command, within, within).await?;
+        is_applied.then_some(outcome).ok_or(ProposeError::Unknown)
     }
 
     /// Once the outcome is known, this waits at most `apply_max` for the local catalogue.
@@ -154,7 +164,7 @@ impl GroupInner {
         command: Command,
         within: Duration,
         apply_max: Duration,
-    ) -> Result<CommandOutcome, ProposeError> {
+    ) -> Result<Committed, ProposeError> {
         if codec::encode(&command).len() > COMMAND_BYTES_MAX {
             let text = format!("a command must not exceed {COMMAND_BYTES_MAX} bytes");
             return Err(Rejected::Text(text).into());
@@ -171,10 +181,9 @@ impl GroupInner {
             let Some(answer) = answer else { continue };
             match answer {
                 GroupResponse::Proposed { index, applied: ApplyResult::Done(result) } => {
-                    // Wait so that the caller can read its own write. The result is valid even if
-                    // the wait times out.
-                    self.wait_applied(index, asking.until.min(Instant::now() + apply_max)).await;
-                    return Ok(result?);
+                    let until = asking.until.min(Instant::now() + apply_max);
+                    let is_applied = self.wait_applied(index, until).await;
+                    return Ok(Committed { outcome: result?, is_applied });
                 }
                 // This node lagged, so `since` was too low. Retrying under a new id is safe,
                 // because only one copy was sent and it was not applied.

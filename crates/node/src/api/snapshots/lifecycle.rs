@@ -70,12 +70,7 @@ pub(super) async fn revert(
         catalogue.volume(volume.id).is_none_or(|it| it.revert != Some(snapshot.id))
     };
     let mut catalogues = context.cluster.meta.catalogue();
-    let ended = async {
-        // A partitioned node may not have applied the intent yet, and would mistake its absence for
-        // completion.
-        errors::catch_up(&context.cluster).await.ok()?;
-        catalogues.wait_for(has_ended).await.ok().map(|catalogue| catalogue.clone())
-    };
+    let ended = async { catalogues.wait_for(has_ended).await.ok().map(|it| it.clone()) };
     let Ok(Some(catalogue)) = timeout(REVERT_MAX, ended).await else {
         let message = format!("the revert of volume {} is not committed yet", volume.name);
         let remedy = "it continues when a majority of the replicas is available, and the volume cannot be attached until then";
