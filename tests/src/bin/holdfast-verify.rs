@@ -373,7 +373,7 @@ fn run_campaigns(args: &Args, mut dir: TempDir) -> Result<(), String> {
 impl Args {
     /// Refuses the options with which a campaign would leave out what was asked for.
     fn check_campaigns(&self) -> Result<(), String> {
-        use operate::Event::{FileSystems, Images, Lasting, QuietFaults};
+        use operate::Event::{FileSystems, Images, Interruptions, Lasting, QuietFaults};
         let is_simulated = self.simulate || holdfast_tests::simulation::is_simulated();
         let has = |event| self.events.contains(&event);
         let mut sick = self.sick.iter().flatten();
@@ -386,6 +386,12 @@ impl Args {
         {
             "quiet-faults holds no fault of a bucket, no full disk, and other faults of disks only \
              with --simulate; use --events lasting"
+        } else if has(Interruptions)
+            && !has(Lasting)
+            && self.sick.iter().flatten().any(|it| !it.can_be_short(is_simulated))
+        {
+            "interruptions has no fault of keys or of a log reader, no full disk, and other faults \
+             of disks only with --simulate; use --events lasting"
         } else if self.simulate
             && (has(FileSystems) || has(Images))
             && self.events.iter().all(|it| matches!(it, FileSystems | Images))

@@ -24,7 +24,8 @@ impl World<'_> {
             | Event::BootedImage
             | Event::QuietFaults
             | Event::RestoredImages
-            | Event::Membership => {
+            | Event::Membership
+            | Event::Interruptions => {
                 unreachable!("{event:?} has clusters of its own")
             }
             Event::RecoverEast => self.recover(&self.sites[0], tenants).await,

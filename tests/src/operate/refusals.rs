@@ -1,10 +1,25 @@
-//! Checks that each volume, node and disk that a refusal names can be shown (ADR 0117).
+//! Checks that an error is meant for people, and that each volume, node and disk that a refusal names can
+//! be shown (ADR 0117).
 
 use super::failure::Failure;
 use super::site::{NONE, Site};
 
 /// The refusals of requests with these words can name what exists only in a bucket or another cluster.
 const OF_BUCKETS: [&str; 3] = ["backup-targets", "promote", "protection"];
+
+/// Parts of Rust's debug output, and of the errors of libraries that mean nothing to a user.
+const INTERNALS: [&str; 10] = [
+    "Some(",
+    ": None",
+    "Err(",
+    " { ",
+    "forward request",
+    "deadline has elapsed",
+    "channel closed",
+    "early eof",
+    "openraft",
+    "when Read ",
+];
 
 /// The objects that a message names, each with the word for its kind.
 fn names(message: &str) -> Vec<(&'static str, String)> {
@@ -30,6 +45,15 @@ fn names(message: &str) -> Vec<(&'static str, String)> {
 }
 
 impl Site {
+    pub(super) fn check_words(&self, request: &str, explanation: &str) {
+        let Some(words) = INTERNALS.iter().find(|it| explanation.contains(**it)) else { return };
+        if self.journal.unshown.borrow_mut().insert((String::new(), (*words).to_owned())) {
+            let what =
+                format!("an error shows internals ({words:?}): {request} says: {explanation}");
+            self.journal.fail(None, &Failure::Truth(what));
+        }
+    }
+
     /// An object may be deleted just after a refusal, so a name is wrong only if it is given again.
     pub(super) async fn check_names(&self, node: usize, request: &str, message: &str) {
         if OF_BUCKETS.iter().any(|it| request.contains(it)) {

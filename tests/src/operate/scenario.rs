@@ -69,6 +69,8 @@ pub enum Event {
     RestoredImages,
     /// Nodes join and leave a separate secure cluster, with mistakes in their tokens, names and files.
     Membership,
+    /// Short faults begin while changes are in flight in a separate cluster.
+    Interruptions,
     /// One node after the other restarts with the program under test.
     #[value(skip)]
     Upgrade,
@@ -142,6 +144,7 @@ impl Scenario {
             (8, Event::QuietFaults),
             (3, Event::RestoredImages),
             (3, Event::Membership),
+            (6, Event::Interruptions),
         ];
         let events = (0..campaign.phases).map(|_| random.weighted(&weights));
         let events = events.chain([Event::Lasting]).collect();
@@ -153,17 +156,25 @@ impl Scenario {
     }
 
     /// Sets the lasting faults, and adds or removes their phase as needed. Without that phase,
-    /// [`Event::QuietFaults`] holds them instead of drawing its own.
+    /// [`Event::QuietFaults`] and [`Event::Interruptions`] take them instead of drawing their own.
     #[must_use]
     pub fn holding(mut self, sicknesses: Vec<Sickness>) -> Scenario {
+        let takes_them =
+            |it: &Event| matches!(it, Event::Lasting | Event::QuietFaults | Event::Interruptions);
         if sicknesses.is_empty() {
             self.events.retain(|it| *it != Event::Lasting);
-        } else if !self.events.iter().any(|it| matches!(it, Event::Lasting | Event::QuietFaults)) {
+        } else if !self.events.iter().any(takes_them) {
             self.events.push(Event::Lasting);
         }
         self.campaign.phases = self.events.len() as u64;
         self.campaign.secure |= sicknesses.iter().any(|it| it.is_of_keys());
         Scenario { sicknesses, ..self }
+    }
+
+    /// The faults for an event that otherwise draws its own.
+    pub(super) fn chosen_sicknesses(&self) -> Option<Vec<Sickness>> {
+        let are_chosen = !self.sicknesses.is_empty() && !self.events.contains(&Event::Lasting);
+        are_chosen.then(|| self.sicknesses.clone())
     }
 
     /// The arguments with which `holdfast-verify` runs this campaign alone.
@@ -203,11 +214,13 @@ impl Scenario {
 
     /// Whether the event of `phase` has clusters of its own, and runs before the others start.
     pub(super) fn is_separate(&self, phase: u64) -> bool {
-        use Event::{BootedImage, Membership, QuietFaults, RestoredImages, Scarcity};
+        use Event::{
+            BootedImage, Interruptions, Membership, QuietFaults, RestoredImages, Scarcity,
+        };
         !self.events.is_empty()
             && matches!(
                 self.event(phase),
-                Scarcity | BootedImage | QuietFaults | RestoredImages | Membership
+                Scarcity | BootedImage | QuietFaults | RestoredImages | Membership | Interruptions
             )
     }
 

@@ -24,11 +24,13 @@ pub(super) async fn run(
     let (event, name) = (scenario.event(phase), format!("phase{phase}"));
     let (dir, random) = (dir.join(&name), scenario.random(Stream::Separate(phase)));
     let east = match event {
-        Event::QuietFaults | Event::RestoredImages | Event::Membership => {
+        Event::QuietFaults | Event::Interruptions | Event::RestoredImages | Event::Membership => {
             let secure = random.one_in(2) || scenario.sicknesses.iter().any(|it| it.is_of_keys());
             let drawn = &scenario.campaign;
             let (nodes, secure) = match event {
-                Event::QuietFaults => (drawn.nodes.max(3), secure || drawn.secure),
+                Event::QuietFaults | Event::Interruptions => {
+                    (drawn.nodes.max(3), secure || drawn.secure)
+                }
                 _ => (3, event == Event::Membership),
             };
             let campaign = Campaign { nodes, secure, shrink_after_ms: 5000, ..drawn.clone() };
@@ -49,6 +51,7 @@ pub(super) async fn run(
     let outcome = match event {
         Event::Scarcity => Box::pin(scarcity::run(&world)).await,
         Event::QuietFaults => Box::pin(world.hold_quiet_faults()).await,
+        Event::Interruptions => Box::pin(world.interrupt_changes()).await,
         Event::RestoredImages => Box::pin(world.restore_images()).await,
         Event::Membership => Box::pin(world.change_membership()).await,
         _ => Box::pin(world.boot_image()).await,

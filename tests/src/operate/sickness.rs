@@ -79,6 +79,13 @@ impl Sickness {
         !self.is_of_bucket() && self != Self::FullDisk && (is_simulated || !self.is_of_disk())
     }
 
+    /// Whether [`super::Event::Interruptions`] can begin it at a chosen moment, and it then hinders a change.
+    #[must_use]
+    pub fn can_be_short(self, is_simulated: bool) -> bool {
+        let is_sudden = self.can_be_quiet(is_simulated) || self.is_of_bucket();
+        is_sudden && self != Self::StalledLog && !self.is_of_keys()
+    }
+
     /// Whether a compute node or a restricted node can have this fault.
     pub(super) fn can_hit_guest(self) -> bool {
         use Sickness::{DeadNode, FrozenFollower, IsolatedNode};

@@ -2,6 +2,7 @@
 
 use super::failure::{Checked, eventually, require};
 use super::journal::Journal;
+use super::world::TARGET;
 use super::{SITES, coverage};
 use crate::chaos::injector::FaultInjector;
 use crate::cluster::api::ApiError;
@@ -104,6 +105,7 @@ impl Site {
             }
             Err(error) => {
                 self.journal.trace(Some(&self.user), &format!("# {line} failed: {error}"));
+                self.check_words(&line, &error.explanation());
                 if error.status == 409 {
                     Box::pin(self.check_names(node, &line, error.message())).await;
                 }
@@ -177,6 +179,16 @@ impl Site {
             .filter(|it| it["kind"] == kind && it["volume"] == volume)
             .cloned()
             .collect())
+    }
+
+    /// `backup` is `VOLUME@NAME`.
+    pub(super) async fn wait_backed_up(&self, backup: &str) -> Checked {
+        eventually(async || {
+            let shown = self.call("show_backup", &[TARGET, backup], NONE).await?;
+            require!(shown["complete"] == true, Progress, "a backup does not complete: {shown}");
+            Ok(())
+        })
+        .await
     }
 
     /// Deletes a volume and its snapshots, if they exist.

@@ -51,15 +51,15 @@ fn settings(shown: &Value) -> Value {
 }
 
 /// Whether the API's conventions promise that nothing was changed.
-fn is_refusal(error: &ApiError) -> bool {
+pub(super) fn is_refusal(error: &ApiError) -> bool {
     matches!(error.status, 400..500 | 503) && !error.is("overtaken")
 }
 
 pub(super) struct Caller<'a> {
-    trial: &'a Trial<'a>,
+    pub(super) trial: &'a Trial<'a>,
     /// `None` stands for the cluster.
-    subject: Option<&'a Subject>,
-    random: Random,
+    pub(super) subject: Option<&'a Subject>,
+    pub(super) random: Random,
     objects: BTreeMap<Object, String>,
     /// The last change, if it was refused, and the settings before it.
     refused: Option<(&'static str, Value)>,
@@ -68,11 +68,23 @@ pub(super) struct Caller<'a> {
     /// The objects that were created, each with the operation, the node that was asked and the time.
     created: Vec<(&'static str, String, usize, u64)>,
     /// Whether a change has timed out, and may still take effect.
-    is_in_doubt: bool,
+    pub(super) is_in_doubt: bool,
 }
 
 impl<'a> Caller<'a> {
-    pub(super) async fn new(trial: &'a Trial<'a>, subject: Option<&'a Subject>) -> Checked<Self> {
+    /// A caller for each subject, and one for the cluster.
+    pub(super) async fn of_all(
+        trial: &'a Trial<'a>,
+        subjects: &'a [Subject],
+    ) -> Checked<Vec<Self>> {
+        let mut all = Vec::new();
+        for subject in subjects.iter().map(Some).chain([None]) {
+            all.push(Caller::new(trial, subject).await?);
+        }
+        Ok(all)
+    }
+
+    async fn new(trial: &'a Trial<'a>, subject: Option<&'a Subject>) -> Checked<Self> {
         let mut caller = Caller {
             trial,
             subject,
@@ -146,7 +158,7 @@ impl<'a> Caller<'a> {
         Ok(())
     }
 
-    async fn look(&self) -> Checked<Value> {
+    pub(super) async fn look(&self) -> Checked<Value> {
         let trial = self.trial;
         match self.subject {
             Some(subject) => trial.observe("show_volume", &[&subject.volume.name]).await,
@@ -157,7 +169,7 @@ impl<'a> Caller<'a> {
         }
     }
 
-    fn menu(&self, shown: &Value) -> Vec<Request> {
+    pub(super) fn menu(&self, shown: &Value) -> Vec<Request> {
         let (injector, serial) = (&self.trial.site.injector, serial());
         let fresh = &format!("{PREFIX}-{serial}");
         let (node, nodes) =
@@ -210,7 +222,7 @@ impl<'a> Caller<'a> {
         Some(request)
     }
 
-    async fn send(&self, request: &Request) -> Result<Value, ApiError> {
+    pub(super) async fn send(&self, request: &Request) -> Result<Value, ApiError> {
         let args: Vec<_> = request.args.iter().map(String::as_str).collect();
         self.trial
             .site
@@ -284,7 +296,12 @@ impl<'a> Caller<'a> {
         }
     }
 
-    fn update_model(&mut self, request: &Request, before: &Value, error: Option<&ApiError>) {
+    pub(super) fn update_model(
+        &mut self,
+        request: &Request,
+        before: &Value,
+        error: Option<&ApiError>,
+    ) {
         if coverage::is_read(coverage::operation(request.id)) {
             return;
         }
@@ -309,7 +326,7 @@ impl<'a> Caller<'a> {
         }
     }
 
-    fn check_settings(&mut self, shown: &Value) {
+    pub(super) fn check_settings(&mut self, shown: &Value) {
         let now = settings(shown);
         if let Some((id, before)) = self.refused.take_if(|it| it.1 != now) {
             self.trial.convict(Verdict::RefusalChanged, id, &format!("{before} has become {now}"));

@@ -1,7 +1,9 @@
 //! Judges answers and reports by the fault that was injected. This does no I/O.
 
+use super::requests::{Object, Request};
 use super::subject::{ARRIVING, users};
 use super::truth::{Involved, Placement, node_index, node_name};
+use crate::cluster::api::ApiError;
 use crate::operate::sickness::{SickPart, Sickness};
 use crate::operate::site::{items, text};
 use crate::operate::world::TARGET;
@@ -41,6 +43,10 @@ pub(super) enum Verdict {
     UnnamedFault,
     /// A refused request has changed something.
     RefusalChanged,
+    /// A valid request is called invalid, or has met an internal error.
+    WrongStatus,
+    /// A change or a client fails in a healthy cluster, after an earlier change was interrupted.
+    Leftover,
     /// A report lacks the fault, and does not say that it may be stale.
     Unreported,
     /// A report blames a healthy part.
@@ -101,6 +107,19 @@ pub(super) fn answer(
         return Some(Verdict::NeedlessFailure);
     }
     (!names_fault(part, involved.asked, error)).then_some(Verdict::UnnamedFault)
+}
+
+/// Whether an error puts the blame on the request or on the program, where only a fault can have it.
+pub(super) fn blames_request(error: &ApiError) -> bool {
+    let is_passing = ["in-progress", "no-place", "no-space"].iter().any(|it| error.is(it));
+    !matches!(error.status, 0 | 503 | 504) && !is_passing
+}
+
+/// Whether the error of a repeated request shows that an earlier attempt has taken effect.
+pub(super) fn shows_effect(request: &Request, error: &ApiError) -> bool {
+    // The secret of a credential is shown only once.
+    let is_credential = matches!(request.creates, Some((Object::Token | Object::Client, _)));
+    (error.status == 404 && request.removes.is_some()) || (error.is("exists") && is_credential)
 }
 
 /// Whether an error says where the fault is, and which kind of part has it.

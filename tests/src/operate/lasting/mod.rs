@@ -3,6 +3,7 @@
 
 mod caller;
 mod clients;
+mod interruptions;
 mod judge;
 mod pairs;
 mod quiet;
@@ -135,17 +136,10 @@ impl<'a> Trial<'a> {
         // With a replica on every node, no replacement takes the load off the sick part.
         let canary = Volume::create(site, &format!("{PREFIX}-canary"), MIB, part.nodes).await?;
         let subjects = self.create_subjects(Kind::value_variants()).await?;
-        let mut callers = Vec::new();
-        for subject in subjects.iter().map(Some).chain([None]) {
-            callers.push(Caller::new(self, subject).await?);
-        }
+        let mut callers = Caller::of_all(self, &subjects).await?;
         let disk = self.prepare().await?;
         canary.must("attach_volume", json!({"node": node_name(part.engine)})).await?;
-        let attachments = Attachment::value_variants().iter().cycle();
-        let attachments = attachments.skip(world.random.index(Attachment::value_variants().len()));
-        for (subject, attachment) in subjects.iter().zip(attachments) {
-            subject.attach(*attachment, self.draw_node()).await?;
-        }
+        self.attach_in_turn(&subjects, Attachment::value_variants()).await?;
         world.wait_healthy().await?;
 
         let work = world.each(tenants, async |tenant| {
@@ -168,8 +162,7 @@ impl<'a> Trial<'a> {
         self.wait_blameless().await?;
         try_join_all(callers.iter_mut().map(Caller::audit)).await?;
         canary.audit().await?;
-        subject::remove_all(site).await?;
-        blocking(&site.injector, move |it| part.restore(it, Option::as_ref(&disk))).await?;
+        self.clean_up(disk).await?;
         site.journal.count("lasting faults");
         world.wait_healthy().await
     }
@@ -184,6 +177,14 @@ impl<'a> Trial<'a> {
             );
         }
         Ok(all)
+    }
+
+    async fn attach_in_turn(&self, subjects: &[Subject], ways: &[Attachment]) -> Checked {
+        let ways = ways.iter().cycle().skip(self.world.random.index(ways.len()));
+        for (subject, attachment) in subjects.iter().zip(ways) {
+            subject.attach(*attachment, self.draw_node()).await?;
+        }
+        Ok(())
     }
 
     /// The storage node that is closest to the fault.
@@ -207,6 +208,14 @@ impl<'a> Trial<'a> {
         // The node that has restarted must be back, or its absence would be the fault.
         blocking(injector, |it| it.cluster.wait_formed()).await?;
         Ok(disk)
+    }
+
+    /// Undoes [`Self::create_subjects`] and [`Self::prepare`].
+    async fn clean_up(&self, disk: MovedFiles) -> Checked {
+        let (part, injector) = (self.part, &self.site.injector);
+        subject::remove_all(self.site).await?;
+        blocking(injector, move |it| part.restore(it, Option::as_ref(&disk))).await?;
+        Ok(blocking(injector, |it| it.cluster.wait_formed()).await?)
     }
 
     async fn begin(&self, disk: &MovedFiles) -> Checked {
@@ -367,7 +376,7 @@ impl<'a> Trial<'a> {
             return self.site.journal.trace(None, &format!("# again: {what}"));
         }
         let failure = match verdict {
-            Verdict::Late | Verdict::NeedlessFailure => Failure::Progress(what),
+            Verdict::Late | Verdict::NeedlessFailure | Verdict::Leftover => Failure::Progress(what),
             _ => Failure::Truth(what),
         };
         self.site.journal.fail(None, &failure);

@@ -4,9 +4,7 @@
 use super::subject::{self, Attachment, Kind, PREFIX};
 use super::users::Load;
 use super::{Trial, spelling};
-use crate::chaos::injector::blocking;
 use crate::operate::failure::Checked;
-use crate::operate::scenario::Event;
 use crate::operate::sickness::Sickness;
 use crate::operate::site::Site;
 use crate::operate::world::World;
@@ -41,21 +39,18 @@ impl World<'_> {
     }
 
     fn draw_quiet_faults(&self, is_secure: bool) -> Vec<Sickness> {
-        let (scenario, mut all) = (self.scenario, Sickness::value_variants().to_vec());
-        if !scenario.sicknesses.is_empty() && !scenario.events.contains(&Event::Lasting) {
-            all.clone_from(&scenario.sicknesses);
-        } else {
+        self.scenario.chosen_sicknesses().unwrap_or_else(|| {
+            let mut all = Sickness::value_variants().to_vec();
             all.retain(|it| it.can_be_quiet(is_simulated()) && (is_secure || !it.is_of_keys()));
-            all = (0..ROUNDS).filter_map(|_| self.random.pick(&all).copied()).collect();
-        }
-        all
+            (0..ROUNDS).filter_map(|_| self.random.pick(&all).copied()).collect()
+        })
     }
 }
 
 impl Trial<'_> {
     /// Returns whether the cluster has the same nodes and disks as before.
     async fn run_quietly(&self, load: Load) -> Checked<bool> {
-        let Trial { world, site, part, .. } = *self;
+        let Trial { world, site, .. } = *self;
         println!("  quiet fault: {self}, with the load {}", spelling(&load));
         let subjects = self.create_subjects(&KINDS).await?;
         let disk = self.prepare().await?;
@@ -63,10 +58,7 @@ impl Trial<'_> {
         let has_guests = !world.random.one_in(3);
         let mut attachments = Attachment::value_variants().to_vec();
         attachments.retain(|it| has_guests || !it.is_of_guest());
-        let attachments = attachments.iter().cycle().skip(world.random.index(attachments.len()));
-        for (subject, attachment) in subjects.iter().zip(attachments) {
-            subject.attach(*attachment, self.draw_node()).await?;
-        }
+        self.attach_in_turn(&subjects, &attachments).await?;
         site.wait_healthy().await?;
         sleep(REST).await;
         let before = self.observe("status", &[]).await?;
@@ -99,12 +91,7 @@ impl Trial<'_> {
         }
         try_join_all(subjects.iter().map(subject::Subject::audit)).await?;
         if is_whole {
-            subject::remove_all(site).await?;
-            blocking(&site.injector, move |it| {
-                part.restore(it, Option::as_ref(&disk))?;
-                it.cluster.wait_formed()
-            })
-            .await?;
+            self.clean_up(disk).await?;
         }
         site.journal.count("quiet faults");
         Ok(is_whole)

@@ -3,10 +3,10 @@
 use super::requests::LONG_S;
 use super::truth::{node_index, node_name};
 use crate::nbd::wire;
-use crate::operate::failure::{Checked, eventually, require};
+use crate::operate::failure::Checked;
 use crate::operate::layout::{MIB, MIB_BLOCKS};
 use crate::operate::model::{History, Image};
-use crate::operate::site::{NONE, Site, items, text};
+use crate::operate::site::{Site, items, text};
 use crate::operate::volume::{Volume, with_stripes};
 use crate::operate::world::TARGET;
 use clap::ValueEnum;
@@ -169,12 +169,7 @@ pub(super) async fn back_up(site: &Site, volume: &str) -> Checked {
     let snapshot = format!("{volume}@{BASE}");
     site.must("create_snapshot", &[volume], json!({"name": BASE})).await?;
     site.must("create_backup", &[TARGET], json!({"sources": [snapshot], "name": BASE})).await?;
-    eventually(async || {
-        let backup = site.call("show_backup", &[TARGET, &snapshot], NONE).await?;
-        require!(backup["complete"] == true, Progress, "a backup does not complete: {backup}");
-        Ok(())
-    })
-    .await
+    site.wait_backed_up(&snapshot).await
 }
 
 /// Removes all that has [`PREFIX`], including what requests with an unknown outcome have created.

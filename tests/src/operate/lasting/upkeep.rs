@@ -27,7 +27,7 @@ const WORK_MAX: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_secs(2);
 const CHORES: usize = 5;
 /// A client waits at most this long for a failover.
-const SERVICE_MAX: Duration = Duration::from_secs(30);
+pub(super) const SERVICE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
 enum Chore {
@@ -339,7 +339,12 @@ impl Trial<'_> {
     }
 
     /// Whether a new client gets a write through at `node` in time.
-    async fn is_served(&self, subject: &Subject, node: usize, within: Duration) -> Checked<bool> {
+    pub(super) async fn is_served(
+        &self,
+        subject: &Subject,
+        node: usize,
+        within: Duration,
+    ) -> Checked<bool> {
         let write = async || {
             write_block(&self.connect(node, &subject.volume.name).await?, subject.base[0], 0).await
         };

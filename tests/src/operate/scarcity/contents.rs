@@ -24,6 +24,11 @@ impl Contents {
         self.0.insert(region, vec![write]);
     }
 
+    /// Whether a write has failed, or has had no answer.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.0.values().any(|it| it.len() > 1)
+    }
+
     /// Whether an acknowledged write is certainly missing in `older`.
     pub(super) fn is_ahead_of(&self, older: &Contents) -> bool {
         self.0.iter().any(|(at, own)| own.iter().all(|it| !older.possible(*at).contains(it)))

@@ -42,6 +42,8 @@ pub(super) enum Step {
     Delete,
     Undelete,
     Purge,
+    /// A snapshot is taken, and the volume returns to it after a write.
+    Revert,
     BackUp,
     Automate,
     Restore,
@@ -64,6 +66,7 @@ impl Scarcity<'_> {
             (live, &[Resize, Fill]),
             (live, &[Reserve]),
             (live, &[Overwrite, Detach]),
+            (live, &[Fill, Revert, Read]),
             (2 * live, &[Delete]),
             (live.min(1), &[Automate, BackUp]),
             (live.min(1), &[BackUp, Overwrite]),
@@ -166,6 +169,7 @@ impl Scarcity<'_> {
             Step::Purge => {
                 self.site.remove("purge_deleted_volume", &[&self.kept.remove(at).id]).await?;
             }
+            Step::Revert => return self.revert(at, name).await,
             Step::BackUp => return Ok(self.back_up(at, name).await),
             Step::Automate => return Ok(self.automate(at, name).await),
             _ => unreachable!("{step:?} concerns no existing volume"),
@@ -255,6 +259,33 @@ impl Scarcity<'_> {
         let is_left = answer.is_none() && is_in_trash(self.site.inventory().await?.get(id));
         require!(!is_left, Progress, "volume {name} ({id}) cannot be undeleted");
         Ok(())
+    }
+
+    async fn revert(&mut self, at: usize, volume: &str) -> Checked<bool> {
+        let (name, contents) = (format!("s{}", serial()), self.kept[at].contents.clone());
+        // The outcomes must be known, which needs all nodes. An unanswered write may arrive at any time.
+        if self.away.is_some() || is_restoring(self.status(at)) || contents.is_in_doubt() {
+            return Ok(false);
+        }
+        if self.request("create_snapshot", &[volume], json!({"name": name})).await.is_none() {
+            return Ok(false);
+        }
+        let (snapshot, region) =
+            (format!("{volume}@{name}"), self.random.index(contents.regions()));
+        self.needs(at, Need::Snapshot);
+        self.write(at, region..region + 1).await;
+        self.site.remove("detach_volume", &[volume]).await?;
+        if let Some(answer) = self.request("revert_snapshot", &[&snapshot], NONE).await {
+            require!(
+                !answer.is_null(),
+                Progress,
+                "the revert to {snapshot} neither ends nor is refused"
+            );
+            self.kept[at].contents = contents;
+            self.site.journal.count("reverts under scarcity");
+        }
+        self.needs(at, Need::Snapshot);
+        self.site.remove("delete_snapshot", &[&snapshot]).await.map(|()| true)
     }
 
     async fn back_up(&mut self, at: usize, volume: &str) -> bool {

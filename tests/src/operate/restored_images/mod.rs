@@ -2,6 +2,8 @@
 //! later history is back, no volume may serve older data in silence, and the manual's steps must bring
 //! back all that was acknowledged.
 
+mod tracked;
+
 use super::failure::{Checked, eventually, require};
 use super::layout::{Layout, MIB_BLOCKS};
 use super::model;
@@ -10,74 +12,17 @@ use super::volume::{Volume, connect, serial, write_at};
 use super::world::World;
 use crate::chaos::injector::{FaultInjector, blocking};
 use crate::cluster::image::Image;
-use crate::nbd::{Connection, wire};
+use crate::nbd::Connection;
 use crate::{Error, Result};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
+use tracked::{Continued, OLD, REGIONS, Tracked};
 
-/// In the wide layout, these regions lie in different stripes.
-const REGIONS: usize = 2;
 /// The time in which a node records its commits, or compares its replicas with the catalogue.
 const SETTLE: Duration = Duration::from_secs(20);
 /// The reason of a recovery has these words if the current history has no writes.
 const NO_WRITES: &str = "logged no write";
-
-/// What has happened to a volume since the cluster continued from the images.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Continued {
-    No,
-    WithoutWrites,
-    WithWrites,
-    /// A request has failed, or a schedule runs.
-    Unknown,
-}
-
-struct Tracked {
-    volume: Volume,
-    is_striped: bool,
-    has_schedule: bool,
-    /// The snapshots that are newer than the images.
-    snapshots: BTreeSet<String>,
-    continued: Continued,
-}
-
-impl Tracked {
-    async fn create(site: &Site, name: &str, stripes: Option<u64>) -> Checked<Tracked> {
-        let size_bytes = Layout::Wide.size_bytes(REGIONS * MIB_BLOCKS);
-        let volume = Volume::create_striped(site, name, size_bytes, 3, stripes).await?;
-        let (is_striped, snapshots) = (stripes.is_some(), BTreeSet::new());
-        Ok(Tracked { volume, is_striped, has_schedule: false, snapshots, continued: Continued::No })
-    }
-
-    /// Writes to every stripe.
-    async fn overwrite(&self) -> Checked {
-        for mib in 0..REGIONS {
-            self.volume.change(wire::CMD_WRITE, mib * MIB_BLOCKS..(mib + 1) * MIB_BLOCKS).await?;
-        }
-        Ok(())
-    }
-
-    async fn attach(&self, node: usize) -> Checked {
-        self.volume
-            .must("attach_volume", json!({"node": self.volume.site.node_name(node)}))
-            .await?;
-        self.volume.node.set(Some(node));
-        Ok(())
-    }
-
-    async fn schedule(&self, keep: u64) -> Checked {
-        let schedule = json!({"name": "often", "interval_s": 10, "keep": keep});
-        self.volume.must("set_schedule", schedule).await.map(drop)
-    }
-
-    async fn listed_snapshots(&self) -> Checked<BTreeSet<String>> {
-        let all = self.volume.site.get("list_snapshots", &[]).await?;
-        let own = items(&all["snapshots"]).iter().filter(|it| it["volume"] == self.volume.name);
-        Ok(own.map(|it| text(&it["name"]).to_owned()).collect())
-    }
-}
 
 impl World<'_> {
     pub(super) async fn restore_images(&self) -> Checked {
@@ -98,6 +43,10 @@ impl World<'_> {
             let mut tracked = Tracked::create(site, name, stripes).await?;
             tracked.attach(user()).await?;
             tracked.overwrite().await?;
+            if name != "doomed" {
+                tracked.take_snapshot(OLD).await?;
+                tracked.overwrite().await?;
+            }
             tracked.has_schedule = name == "other" && count < nodes && random.one_in(2);
             if tracked.has_schedule {
                 tracked.schedule(1).await?;
@@ -139,7 +88,7 @@ impl World<'_> {
 
         site.turn.set(witness % nodes);
         for tracked in &all {
-            Box::pin(judge(site, tracked, witness)).await?;
+            Box::pin(judge(self, tracked, witness)).await?;
             site.journal.count("volumes judged after a rollback");
         }
         if count == 1 {
@@ -156,7 +105,7 @@ impl World<'_> {
 
     async fn write_later_history(&self, all: &mut [Tracked], user: impl Fn() -> usize) -> Checked {
         let (site, random, mut earlier) = (&self.sites[0], &self.random, Vec::new());
-        for tracked in &*all {
+        for tracked in &mut *all {
             if tracked.has_schedule {
                 tracked.schedule(100).await?;
             }
@@ -164,12 +113,7 @@ impl World<'_> {
             for _ in 0..random.within(1..4) {
                 tracked.attach(user()).await?;
                 tracked.overwrite().await?;
-                if random.one_in(3) {
-                    tracked
-                        .volume
-                        .must("create_snapshot", json!({"name": format!("s{}", serial())}))
-                        .await?;
-                }
+                tracked.change(self).await?;
             }
         }
         site.wait_healthy().await?;
@@ -241,8 +185,8 @@ async fn take_images(site: &Site, nodes: Vec<usize>, whole_nodes: bool) -> Check
 }
 
 /// Checks the reports of a volume, and takes the steps of `docs/healing.md` for the witness's history.
-async fn judge(site: &Site, tracked: &Tracked, witness: usize) -> Checked {
-    let Volume { name, id, .. } = &tracked.volume;
+async fn judge(world: &World<'_>, tracked: &Tracked, witness: usize) -> Checked {
+    let Volume { site, name, id, .. } = &tracked.volume;
     if site.call("show_volume", &[name], NONE).await.is_err_and(|it| it.is("no-volume")) {
         site.must("adopt_volume", &[id], NONE).await?;
         sleep(SETTLE).await;
@@ -266,13 +210,7 @@ async fn judge(site: &Site, tracked: &Tracked, witness: usize) -> Checked {
             site.must("recover_volume", &[name], choice).await?;
         }
     }
-    tracked.volume.check().await?;
-    eventually(async || {
-        let lost = &tracked.snapshots - &tracked.listed_snapshots().await?;
-        require!(lost.is_empty(), Progress, "the snapshots {lost:?} of {name} do not return");
-        Ok(())
-    })
-    .await
+    tracked.audit(world).await
 }
 
 /// `is_lost` says that no disk has the later history.
