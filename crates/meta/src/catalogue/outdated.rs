@@ -23,14 +23,19 @@ pub struct NewerReplica {
     has_other_history: bool,
 }
 
+impl Volume {
+    /// Whether `label` shows a resize, a deletion or an undelete that this record lacks.
+    fn lags_behind(&self, label: &ReplicaLabel) -> bool {
+        label.size_bytes > self.size_bytes || label.lineage.trash_version > self.trash_version
+    }
+}
+
 impl StripeRef<'_> {
     /// Whether the group `incarnation` wrote `label` from a later state than this record.
     pub(super) fn predates(&self, incarnation: Incarnation, label: &ReplicaLabel) -> bool {
         label.incarnation == incarnation
             && !self.volume.name.is_snapshot_view()
-            && (label.set.generation > self.set.generation
-                || label.size_bytes > self.volume.size_bytes
-                || label.lineage.trash_version > self.volume.trash_version)
+            && (label.set.generation > self.set.generation || self.volume.lags_behind(label))
     }
 
     /// Whether `label` comes from a `volume recover` that a recovered catalogue has not learned of.
@@ -62,9 +67,10 @@ impl Catalogue {
                 && it.unconfirmed.is_none()
         })?;
         let label = held.replica_label.as_ref().filter(|it| Some(it.cluster) == self.cluster())?;
-        if stripe.doubts.get(&held.replica) == Some(&Doubt::Diverged)
-            && !self.is_purge_outdated(stripe.volume, label.lineage.trash_version)
-        {
+        // An engine may find the other history before its node reports. Its epoch and its set then
+        // prove nothing new, but the volume must still get what no recovery takes from the replica.
+        let has_diverged = stripe.doubts.get(&held.replica) == Some(&Doubt::Diverged);
+        if has_diverged && !stripe.volume.lags_behind(label) {
             return None;
         }
         let has_later_epoch = held.promised > stripe.volume.epoch && held.history == stripe.history;
@@ -80,7 +86,8 @@ impl Catalogue {
             size_bytes: label.size_bytes,
             trash_version: label.lineage.trash_version,
             // No engine compares the log of a replica that was replaced.
-            has_other_history: label.history != stripe.history
+            has_other_history: has_diverged
+                || label.history != stripe.history
                 || has_later_epoch && !self.is_listed(held.replica),
         })
     }
