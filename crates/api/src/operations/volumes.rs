@@ -85,7 +85,7 @@ operations! {
     /// forwarding I/O to its engine.
     fn relay_volume(path name, context expect: Expect, body wanted: RelayVolume) -> Json<Changed>
         = Route::post("/v1/volumes/{name}/relay").roles(&[Operator]).conditional_since(7),
-        within 30 s, depends on [Metadata, Engine];
+        within 30 s, depends on [Metadata, Node, Engine];
 
     /// Sets a volume's replica count. Replicas are added and removed online.
     fn set_replicas(path name, context expect: Expect, body set: SetReplicas) -> Json<Changed>

@@ -50,8 +50,15 @@ pub(super) async fn move_engine(
         }
         let is_moving = catalogue.moves_to(volume.id) == Some(to);
         if !has_arrived && !is_moving {
-            let message = "the volume was attached elsewhere or detached meanwhile";
-            let overtaken = ErrorBody::new(ErrorCode::Conflict, message, "");
+            let message = match catalogue.moves_to(volume.id).or(attached.map(|it| it.node)) {
+                Some(other) => format!(
+                    "a later request or a failover has chosen node {} for the engine instead of {}",
+                    name_of(cluster, other),
+                    wanted.node
+                ),
+                None => "the volume was detached meanwhile".to_owned(),
+            };
+            let overtaken = ErrorBody::new(ErrorCode::Conflict, message, "see `holdfast events`");
             return Err(overtaken.because(Reason::Overtaken));
         }
         if began.elapsed() >= MOVE_MAX {
