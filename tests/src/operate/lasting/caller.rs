@@ -65,7 +65,7 @@ pub(super) struct Caller<'a> {
     refused: Option<(&'static str, Value)>,
     /// The objects whose creation was refused, each with the operation.
     never_created: Vec<(&'static str, Object, String)>,
-    /// The objects that were created, each with the operation, the node that was asked and the time.
+    /// The objects whose creation was requested, each with the operation, the node that was asked and the time.
     created: Vec<(&'static str, String, usize, u64)>,
     /// Whether a change has timed out, and may still take effect.
     pub(super) is_in_doubt: bool,
@@ -134,7 +134,7 @@ impl<'a> Caller<'a> {
         subject.audit().await
     }
 
-    /// A node records each change, if only after the repair. One of the sick node stands for all.
+    /// A node records each request for a change, if only after the repair. One of the sick node stands for all.
     async fn check_audit_log(&self) -> Checked {
         let trial = self.trial;
         let sample = self.created.iter().max_by_key(|it| trial.part.is_sick(it.2));
@@ -236,7 +236,7 @@ impl<'a> Caller<'a> {
         let (sent, promise) = (trial.age(), coverage::operation(id).promise);
         let sent_ms = now_ms();
         let error = trial.request(&request, self.is_in_doubt).await.err();
-        if let (None, Some((_, name))) = (&error, &request.creates) {
+        if let Some((_, name)) = request.creates.as_ref().filter(|_| request.removes.is_none()) {
             self.created.push((id, name.clone(), involved.asked, sent_ms));
         }
         match &error {

@@ -153,7 +153,9 @@ impl Caller<'_> {
         let Some(subject) = self.subject.filter(|_| !may_end_use.contains(&request.id)) else {
             return Ok(all);
         };
-        for user in users(shown).into_iter().filter(|it| !trial.part.is_sick(*it)) {
+        // The clients of a restricted node reconnect whenever the engine moves.
+        let stays = |it: &usize| !trial.part.is_sick(*it) && *it <= trial.part.nodes;
+        for user in users(shown).into_iter().filter(stays) {
             let connection = eventually(async || trial.connect(user, &subject.volume.name).await);
             all.push((user, connection.await?));
         }
@@ -170,7 +172,10 @@ impl Caller<'_> {
         let detail = format!("{asked} took {took:.1?} for {what}, given {}", request.body);
         if took >= coverage::operation(request.id).promise.deadline {
             trial.convict(Verdict::Late, request.id, &detail);
-        } else if error.as_ref().is_some_and(judge::blames_request) {
+        } else if error
+            .as_ref()
+            .is_some_and(|it| judge::blames_request(trial.part, &request.involved, it))
+        {
             trial.convict(Verdict::WrongStatus, request.id, &detail);
         }
         error

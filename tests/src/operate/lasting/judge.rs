@@ -110,9 +110,12 @@ pub(super) fn answer(
 }
 
 /// Whether an error puts the blame on the request or on the program, where only a fault can have it.
-pub(super) fn blames_request(error: &ApiError) -> bool {
+pub(super) fn blames_request(part: SickPart, involved: &Involved, error: &ApiError) -> bool {
+    // A failover takes an engine away from the sick node to which it was just sent.
+    let has_failed_over =
+        error.is("overtaken") && involved.named.is_some_and(|it| part.touches(it));
     let is_passing = ["in-progress", "no-place", "no-space"].iter().any(|it| error.is(it));
-    !matches!(error.status, 0 | 503 | 504) && !is_passing
+    !matches!(error.status, 0 | 503 | 504) && !is_passing && !has_failed_over
 }
 
 /// Whether the error of a repeated request shows that an earlier attempt has taken effect.
@@ -325,7 +328,8 @@ pub(super) fn experience(
     }
     if is_served {
         let alarm = items(&volume["conditions"]).iter().find(|it| it["cause"] == "not-serving");
-        let alarm = alarm.filter(|_| part.has_metadata(asked))?;
+        let is_claim = |it: &&Value| !text(&it["summary"]).contains("it is unknown whether");
+        let alarm = alarm.filter(is_claim).filter(|_| part.has_metadata(asked))?;
         return Some((Verdict::FalseAlarm, format!("it says {}", alarm["summary"])));
     }
     // A restricted node shows no conditions of the cluster, and nothing of other users.

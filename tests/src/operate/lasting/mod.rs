@@ -183,6 +183,11 @@ impl<'a> Trial<'a> {
         let ways = ways.iter().cycle().skip(self.world.random.index(ways.len()));
         for (subject, attachment) in subjects.iter().zip(ways) {
             subject.attach(*attachment, self.draw_node()).await?;
+            // The sick link of a restricted node matters only if an engine is at its other end.
+            if *attachment == Attachment::Restricted && self.part.is_of_restricted() {
+                let to = json!({"node": node_name(self.part.engine)});
+                subject.volume.must("move_volume", to).await?;
+            }
         }
         Ok(())
     }

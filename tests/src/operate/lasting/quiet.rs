@@ -55,7 +55,7 @@ impl Trial<'_> {
         let subjects = self.create_subjects(&KINDS).await?;
         let disk = self.prepare().await?;
         // An idle guest takes other paths than one with volumes.
-        let has_guests = !world.random.one_in(3);
+        let has_guests = !world.random.one_in(3) || self.part.is_of_restricted();
         let mut attachments = Attachment::value_variants().to_vec();
         attachments.retain(|it| has_guests || !it.is_of_guest());
         self.attach_in_turn(&subjects, &attachments).await?;

@@ -11,6 +11,7 @@ use super::truth::{Involved, Placement, node_index, node_name};
 use crate::Error;
 use crate::chaos::injector::blocking;
 use crate::cluster::api::ApiError;
+use crate::operate::coverage;
 use crate::operate::failure::{Checked, eventually};
 use crate::operate::layout::MIB;
 use crate::operate::overlap::restart;
@@ -18,6 +19,7 @@ use crate::operate::sickness::Sickness;
 use crate::operate::site::{NONE, items, number, text};
 use crate::operate::volume::serial;
 use crate::simulation::{control, is_simulated};
+use crate::small_disk::SmallDisk;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -25,6 +27,7 @@ use tokio::time::{sleep, timeout};
 /// The time for work on a few blocks, which allows for one attempt at a sick part.
 const WORK_MAX: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_secs(2);
+const SPARE_BYTES: u64 = 256 << 20;
 const CHORES: usize = 5;
 /// A client waits at most this long for a failover.
 pub(super) const SERVICE_MAX: Duration = Duration::from_secs(30);
@@ -34,6 +37,7 @@ enum Chore {
     Scrub,
     AddReplicas,
     BorrowDisk,
+    RemoveHungDisk,
     DrainNode,
     DamageStore,
     RestartGuest,
@@ -58,8 +62,8 @@ impl Trial<'_> {
     /// Returns whether the cluster has the same nodes and disks as before.
     pub(super) async fn keep_up(&self, subjects: &[Subject]) -> Checked<bool> {
         use Chore::{
-            AddReplicas, BorrowDisk, DamageStore, DrainNode, MoveEngines, ReplaceLeader,
-            RestartGuest, Scrub,
+            AddReplicas, BorrowDisk, DamageStore, DrainNode, MoveEngines, RemoveHungDisk,
+            ReplaceLeader, RestartGuest, Scrub,
         };
         let (random, part) = (&self.world.random, self.part);
         if !part.has_metadata(self.witness) || part.kind == Sickness::LostKeys {
@@ -69,6 +73,7 @@ impl Trial<'_> {
             Scrub,
             AddReplicas,
             BorrowDisk,
+            RemoveHungDisk,
             DrainNode,
             DamageStore,
             RestartGuest,
@@ -91,6 +96,7 @@ impl Trial<'_> {
                     }
                 }
                 BorrowDisk => is_whole &= self.borrow_disk().await?,
+                RemoveHungDisk => self.remove_hung_disk().await?,
                 DrainNode => self.drain_healthy_node().await?,
                 DamageStore => self.damage_store(&subject.volume.name).await?,
                 MoveEngines => {
@@ -251,6 +257,32 @@ impl Trial<'_> {
         // A replica may move to the new disk meanwhile.
         sleep(POLL * random.index(5) as u32).await;
         self.empty_disk(text(&disk["id"]), named).await
+    }
+
+    /// A spare disk hangs once it is empty. Its removal must end in time, and must work after the repair.
+    async fn remove_hung_disk(&self) -> Checked {
+        let (site, node) = (self.site, self.witness);
+        if !is_simulated() || self.part.touches(node) {
+            return Ok(());
+        }
+        let spare = SmallDisk::new(self.world.dir, &format!("spare{}", serial()), SPARE_BYTES)?;
+        let add = json!({"path": spare.disk(), "capacity_bytes": SPARE_BYTES / 2});
+        let named = Involved { named: Some(node), ..Involved::default() };
+        let Ok(disk) = self.ask("add_disk", &[], add, named).await else { return Ok(()) };
+        let id = text(&disk["id"]);
+        site.turn.set(node);
+        site.must("drain_disk", &[id], NONE).await?;
+        site.journal.fault(None, &format!("the spare disk of {} hangs", site.path(node)));
+        spare.hang()?;
+        sleep(POLL * self.world.random.index(10) as u32).await;
+        let began = Instant::now();
+        let answer = site.call_at(node, "remove_disk", &[id], NONE).await;
+        if began.elapsed() >= coverage::operation("remove_disk").promise.deadline {
+            self.convict(Verdict::Late, "remove_disk", &format!("a hung disk gives {answer:?}"));
+        }
+        spare.thaw()?;
+        site.turn.set(node);
+        site.remove("remove_disk", &[id]).await
     }
 
     /// Drains a disk, and returns whether it could then be removed.

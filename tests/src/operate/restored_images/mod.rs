@@ -229,9 +229,11 @@ fn check_recovery(tracked: &Tracked, recovery: &Value, shown: &Value, is_lost: b
         Truth,
         "the writes to {name} are denied: {recovery}"
     );
+    // The current history logs the later size as soon as it learns of it.
+    let may_have_logged = tracked.is_striped || tracked.has_grown();
     let has_diverged = items(&recovery["replicas"]).iter().any(|it| it["diverged"] == true);
     require!(
-        says_idle || !has_diverged || continued != Continued::WithoutWrites || tracked.is_striped,
+        says_idle || !has_diverged || continued != Continued::WithoutWrites || may_have_logged,
         Truth,
         "a choice for {name} that loses nothing looks like a loss: {recovery}"
     );

@@ -79,6 +79,10 @@ impl Tracked {
         Ok(())
     }
 
+    pub(super) fn has_grown(&self) -> bool {
+        self.size_bytes > Layout::Wide.size_bytes(REGIONS * MIB_BLOCKS)
+    }
+
     fn path(&self, snapshot: &str) -> String {
         format!("{}@{snapshot}", self.volume.name)
     }
