@@ -164,6 +164,10 @@ impl SecurityApi for ApiService {
             for volume in catalogue.volumes() {
                 let Some(old) = catalogue.wrapped_key(volume.id) else { continue };
                 let new = volume_keys::rewrap(&context.security, volume.id, old, &nodes).await;
+                // The key of a volume that was deleted meanwhile would look damaged.
+                if new.is_err() && context.cluster.catalogue().wrapped_key(volume.id).is_none() {
+                    continue;
+                }
                 let wrapped_by = holdfast_keys::wrapped_by(new.as_deref().unwrap_or(old));
                 all.push(Rewrapped {
                     volume: volume.name.to_string(),

@@ -105,13 +105,13 @@ fn is_named(condition: &Condition, dependencies: &[Dependency], role: Role) -> b
 
 /// The errors of keys and targets have their causes already.
 fn can_break(cause: Cause, dependency: Dependency) -> bool {
-    use Dependency::{Disk, Key, Quorum, Replica, Space, Target};
+    use Dependency::{Disk, Key, Quorum, Replica, Space, Successor, Target};
     match cause {
         Cause::NodeDown | Cause::NetworkPartition | Cause::MetadataQuorum | Cause::Dependency => {
             !matches!(dependency, Key | Target)
         }
         Cause::DiskFailed | Cause::DiskFull | Cause::SlowDisk => {
-            matches!(dependency, Quorum | Replica | Space | Disk)
+            matches!(dependency, Quorum | Replica | Space | Disk | Successor)
         }
         _ => false,
     }

@@ -167,6 +167,12 @@ pub(in crate::api) async fn rewrap(context: &NodeContext, nodes: &[NodeId]) -> V
         let rewrapped = async {
             let new = volume_keys::wrap_again(&context.security, KEY_OWNER, old, nodes).await;
             let new = new.map_err(cannot_wrap)?;
+            // Asking the nodes takes time, in which the target may have been changed or removed.
+            let now = context.cluster.catalogue();
+            let Some(target) = now.backup_target(name).ok().filter(|it| it.key == target.key)
+            else {
+                return Ok(new);
+            };
             let target = BackupTarget { key: TargetKey::Wrapped(new.clone()), ..target.clone() };
             let change = BackupChange::PutTarget(name.clone(), Box::new(target));
             propose(context, change).await.map(|()| new)
