@@ -113,9 +113,13 @@ impl fmt::Display for CampaignOutcome {
 
 /// Saves the nodes' logs, and counts the events in them.
 pub(crate) fn events(cluster: &Cluster) -> Result<FaultCounts> {
-    (0..cluster.len()).try_for_each(|index| cluster.keep_log(index))?;
     let mut counts: FaultCounts = EVENTS.iter().map(|(name, _)| (*name, 0)).collect();
-    for index in 0..cluster.len() {
+    for index in 0..cluster.guests().end {
+        cluster.keep_log(index)?;
+        // A guest may never have started.
+        if index >= cluster.len() && !cluster.log_path(index).exists() {
+            continue;
+        }
         let log = std::fs::read_to_string(cluster.log_path(index)).map_err(Error::io("a log"))?;
         for (name, part) in EVENTS {
             let lines = log.lines().filter(|line| line.contains(part)).count() as u64;

@@ -6,7 +6,7 @@ use super::clients::write_block;
 use super::judge::{self, DETECTION_MAX, Verdict};
 use super::requests::{Object, Request};
 use super::subject::{Attachment, Kind, PREFIX, users};
-use super::truth::node_name;
+use super::truth::{Placement, node_name};
 use super::upkeep::SERVICE_MAX;
 use super::{MovedFiles, Trial};
 use crate::cluster::{VOLUME, api::ApiError};
@@ -153,6 +153,13 @@ impl Caller<'_> {
         let Some(subject) = self.subject.filter(|_| !may_end_use.contains(&request.id)) else {
             return Ok(all);
         };
+        // An engine ends when its last quorum has failed, because no wait can bring that back.
+        let volume = &Placement::of(shown);
+        if trial.part.kind == Sickness::FailedDisk
+            && !volume.engine.is_some_and(|it| trial.part.has_quorum(volume, it))
+        {
+            return Ok(all);
+        }
         // The clients of a restricted node reconnect whenever the engine moves.
         let stays = |it: &usize| !trial.part.is_sick(*it) && *it <= trial.part.nodes;
         for user in users(shown).into_iter().filter(stays) {

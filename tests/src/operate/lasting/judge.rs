@@ -114,8 +114,10 @@ pub(super) fn blames_request(part: SickPart, involved: &Involved, error: &ApiErr
     // A failover takes an engine away from the sick node to which it was just sent.
     let has_failed_over =
         error.is("overtaken") && involved.named.is_some_and(|it| part.touches(it));
+    let is_explained =
+        error.status == 409 && names_fault(part, involved.asked, &error.explanation());
     let is_passing = ["in-progress", "no-place", "no-space"].iter().any(|it| error.is(it));
-    !matches!(error.status, 0 | 503 | 504) && !is_passing && !has_failed_over
+    !matches!(error.status, 0 | 503 | 504) && !is_passing && !has_failed_over && !is_explained
 }
 
 /// Whether the error of a repeated request shows that an earlier attempt has taken effect.
