@@ -113,6 +113,29 @@ impl Catalogue {
         Ok(())
     }
 
+    /// Checks a clone against the limit on overcommitment, before its snapshot exists.
+    ///
+    /// # Errors
+    /// Too few of the drives of `source` could take a first replica of `clone`.
+    pub fn check_overcommit_of_clone(
+        &self,
+        source: &Volume,
+        clone: &crate::VolumeSummary,
+    ) -> Result<(), Rejected> {
+        let copy =
+            Volume { name: clone.name.clone(), size_bytes: clone.size_bytes, ..source.clone() };
+        let bytes = copy.replica_bytes();
+        let has_room = |it: &&crate::ReplicaMember| {
+            let left = self.drive(it.disk.drive()).and_then(|it| self.provisionable_bytes(it));
+            left.is_none_or(|left| left >= bytes)
+        };
+        let voters = &source.lowest_stripe().set.members;
+        // A clone with fewer replicas than its source avoids the drives that are short.
+        let can_choose = usize::from(clone.replicas) < voters.len()
+            && voters.iter().filter(has_room).count() >= usize::from(clone.replicas);
+        if can_choose { Ok(()) } else { self.check_overcommit(&copy, bytes) }
+    }
+
     pub(super) fn change_provisioning(
         &mut self,
         change: &ProvisioningChange,

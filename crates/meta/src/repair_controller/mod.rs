@@ -208,6 +208,11 @@ impl ObservedState {
             && self.disks.get(&disk.id).is_some_and(|free| *free >= SPARE_BYTES)
     }
 
+    /// Counts `bytes` that are on their way to a drive as used.
+    pub fn expect_data(&mut self, drive: DriveId, bytes: u64) {
+        self.change_space(drive, |space| space.with(bytes));
+    }
+
     /// Changes the utilisation of all parts of a drive.
     fn change_space(
         &mut self,

@@ -127,34 +127,30 @@ impl Cluster {
     /// Whether the claim of a new volume would succeed once the trash has given way. Only the drives
     /// know what they can promise, so this makes the claim and releases it.
     pub(crate) async fn could_claim(&self, volume: &Volume) -> bool {
-        self.could_claim_and(volume, ClaimPurpose::Size, 0).await
+        self.could_claim_all(std::slice::from_ref(volume), ClaimPurpose::Size, 0).await
     }
 
-    /// Like [`Self::could_claim`] for any purpose. A drive on which the trash must give way also has to
-    /// provide `further_bytes`, for the next step of the same request.
-    pub(crate) async fn could_claim_and(
+    /// Like [`Self::could_claim`], for several volumes at once and for any purpose. A drive on which the
+    /// trash must give way also has to provide `further_bytes`, for the next step of the same request.
+    pub(crate) async fn could_claim_all(
         &self,
-        volume: &Volume,
+        volumes: &[Volume],
         purpose: ClaimPurpose,
         further_bytes: u64,
     ) -> bool {
-        if !volume.has_reserved_space() {
-            return true;
-        }
+        let reserved = Vec::from_iter(volumes.iter().filter(|it| it.has_reserved_space()));
+        let spared = reserved.iter().flat_map(|it| &it.backups.spared).copied().collect();
         let began = Instant::now();
         loop {
-            let (claims, cluster) = (Claims::of(volume, purpose), self.clone());
-            // The task releases the claim even if the request is cancelled.
-            let tried = tokio::spawn(async move {
-                let states = claims.send(&cluster, ReservedQuery::Claim).await;
-                claims.release(&cluster).await;
-                states
-            });
-            let Ok(states) = tried.await else { return false };
-            let mut short = shortages(&states);
+            let claims = Vec::from_iter(reserved.iter().map(|it| Claims::of(it, purpose)));
+            // The task releases the claims even if the request is cancelled.
+            let Ok(states) = tokio::spawn(try_all(self.clone(), claims)).await else {
+                return false;
+            };
+            let mut short = sum_by_drive(states.iter().flat_map(shortages));
             short.iter_mut().for_each(|it| it.missing_bytes += further_bytes);
-            let fits = is_confirmed(volume, &states)
-                && self.trash_covers(&short, &volume.backups.spared).await;
+            let fits = reserved.iter().zip(&states).all(|(it, states)| is_confirmed(it, states))
+                && (reserved.is_empty() || self.trash_covers(&short, &spared).await);
             // A drive may be short only until it has applied its log.
             if fits || began.elapsed() >= SHORT_MAX {
                 return fits;
@@ -257,6 +253,31 @@ impl Cluster {
             size::show(needed_bytes.saturating_sub(missing_bytes))
         )
     }
+}
+
+/// Makes all claims, and releases them. Returns the state of each while the others were held.
+async fn try_all(cluster: Cluster, all: Vec<Claims>) -> Vec<BTreeMap<DriveId, ClaimState>> {
+    for claims in all.iter().skip(1) {
+        claims.send(&cluster, ReservedQuery::Claim).await;
+    }
+    let mut states = Vec::new();
+    for claims in &all {
+        states.push(claims.send(&cluster, ReservedQuery::Claim).await);
+    }
+    for claims in all {
+        claims.release(&cluster).await;
+    }
+    states
+}
+
+/// Each shortage counts a drive's free space as its own, but only the first can have it.
+fn sum_by_drive(all: impl Iterator<Item = Shortage>) -> Vec<Shortage> {
+    let mut sums = BTreeMap::<DriveId, Shortage>::new();
+    for next in all {
+        let whole_bytes = next.needed_bytes.max(next.missing_bytes);
+        sums.entry(next.drive).and_modify(|it| it.missing_bytes += whole_bytes).or_insert(next);
+    }
+    sums.into_values().collect()
 }
 
 fn shortages(states: &BTreeMap<DriveId, ClaimState>) -> Vec<Shortage> {

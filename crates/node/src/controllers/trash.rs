@@ -6,7 +6,7 @@ mod gate;
 mod hearing;
 pub(crate) mod space;
 
-pub(crate) use gate::unrestored_bytes;
+pub(crate) use gate::unrestored_on;
 
 use crate::{cluster::Cluster, peer::Room};
 use holdfast_meta::{Command, ProposeError, TrashChange, Volume, repair_controller::trash::Demand};

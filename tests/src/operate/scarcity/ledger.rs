@@ -39,6 +39,8 @@ impl Scarcity<'_> {
             let kept = &mut self.kept[at];
             kept.copies = kept.copies.saturating_sub(1);
             kept.is_reduced = true;
+            // The trash keeps the replica of an absent node, although it may lack writes.
+            let was_last = kept.holders.remove(&loss.node) && kept.holders.is_empty();
             // A running backup's snapshot outlives the trash, and keeps the minimum of replicas.
             let is_read = kept.needs.iter().any(|it| it.0 == Need::Snapshot)
                 || self.backups.iter().any(|it| it.source["id"] == kept.id && !it.is_complete);
@@ -54,6 +56,8 @@ impl Scarcity<'_> {
             self.site.journal.count("losses in the trash explained");
             if loss.is_purge {
                 self.kept.remove(at);
+            } else if was_last {
+                self.site.remove("purge_deleted_volume", &[&self.kept.remove(at).id]).await?;
             }
         }
         (self.before, self.disks) = (after, disks);

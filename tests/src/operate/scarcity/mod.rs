@@ -8,6 +8,7 @@ mod contents;
 mod ending;
 mod ledger;
 mod losses;
+mod snapshots;
 mod steps;
 
 use super::failure::Checked;
@@ -38,6 +39,8 @@ struct Kept {
     expires: Option<Instant>,
     /// The whole copies that it had when it was deleted, less the replicas that have given way since.
     copies: usize,
+    /// The nodes that were known to have all of its data when it was deleted, and have not given it up.
+    holders: BTreeSet<usize>,
     /// It has given up a replica in the trash, and has not had all of its replicas since.
     is_reduced: bool,
     /// The volumes with later changes that were in the trash when it was restored.

@@ -44,6 +44,10 @@ pub(super) enum Step {
     Purge,
     /// A snapshot is taken, and the volume returns to it after a write.
     Revert,
+    /// All live volumes get a group snapshot, which is deleted again.
+    Group,
+    /// A clone is read, and deleted without the trash.
+    Clone,
     BackUp,
     Automate,
     Restore,
@@ -67,6 +71,9 @@ impl Scarcity<'_> {
             (live, &[Reserve]),
             (live, &[Overwrite, Detach]),
             (live, &[Fill, Revert, Read]),
+            (live.min(1) * (1 + trash), &[Reserve, Group]),
+            (live.min(1) * (1 + trash), &[Fill, Clone]),
+            (live.min(1) * trash, &[Reserve, Limit, Clone]),
             (2 * live, &[Delete]),
             (live.min(1), &[Automate, BackUp]),
             (live.min(1), &[BackUp, Overwrite]),
@@ -118,6 +125,7 @@ impl Scarcity<'_> {
             Step::Create => return self.create().await,
             Step::Restore => return self.restore(focus).await,
             Step::Advice => return self.follow_advice().await,
+            Step::Group => self.snapshot_all().await?,
             Step::Toggle => self.toggle(focus).await?,
             Step::Duplicate => site.boot_duplicate(site.node()).await?,
             Step::Limit => {
@@ -170,6 +178,7 @@ impl Scarcity<'_> {
                 self.site.remove("purge_deleted_volume", &[&self.kept.remove(at).id]).await?;
             }
             Step::Revert => return self.revert(at, name).await,
+            Step::Clone => return self.clone_volume(at, name).await,
             Step::BackUp => return Ok(self.back_up(at, name).await),
             Step::Automate => return Ok(self.automate(at, name).await),
             _ => unreachable!("{step:?} concerns no existing volume"),
@@ -178,7 +187,12 @@ impl Scarcity<'_> {
     }
 
     /// Sends a request once. Returns `None` if it was refused, and null if its outcome is unknown.
-    async fn request(&self, id: &'static str, args: &[&str], body: Value) -> Option<Value> {
+    pub(super) async fn request(
+        &self,
+        id: &'static str,
+        args: &[&str],
+        body: Value,
+    ) -> Option<Value> {
         let error = match self.site.call(id, args, body.clone()).await {
             Ok(answer) => return Some(answer),
             Err(error) => error,
@@ -190,7 +204,7 @@ impl Scarcity<'_> {
         matches!(error.status, 0 | 504).then_some(NONE)
     }
 
-    fn needs(&mut self, at: usize, need: Need) {
+    pub(super) fn needs(&mut self, at: usize, need: Need) {
         self.kept[at].needs.push((need, Instant::now() + SETTLE));
     }
 
@@ -217,7 +231,12 @@ impl Scarcity<'_> {
     }
 
     /// Adds the volume `name` to the model if it is new.
-    async fn admit(&mut self, name: &str, is_accepted: bool, new: Kept) -> Checked<Option<String>> {
+    pub(super) async fn admit(
+        &mut self,
+        name: &str,
+        is_accepted: bool,
+        new: Kept,
+    ) -> Checked<Option<String>> {
         let now = self.site.inventory().await?;
         let id = now.named(name).map(|it| text(&it["id"]).to_owned());
         let Some(id) = id.filter(|it| self.position(it).is_none()) else { return Ok(None) };
@@ -235,7 +254,8 @@ impl Scarcity<'_> {
         let shown = site.get("show_volume", &[name]).await?;
         // A restore goes on writing, and an absent replica may have a longer log.
         let is_known = !is_restoring(&shown) && self.away.is_none();
-        self.kept[at].copies = if is_known { self.whole_copies(&shown).len() } else { 0 };
+        self.kept[at].holders = self.whole_copies(&shown);
+        self.kept[at].copies = if is_known { self.kept[at].holders.len() } else { 0 };
         // The nodes count whole seconds.
         self.kept[at].expires =
             is_short.then(|| Instant::now() + SHORT_TERM - Duration::from_secs(1));
@@ -259,33 +279,6 @@ impl Scarcity<'_> {
         let is_left = answer.is_none() && is_in_trash(self.site.inventory().await?.get(id));
         require!(!is_left, Progress, "volume {name} ({id}) cannot be undeleted");
         Ok(())
-    }
-
-    async fn revert(&mut self, at: usize, volume: &str) -> Checked<bool> {
-        let (name, contents) = (format!("s{}", serial()), self.kept[at].contents.clone());
-        // The outcomes must be known, which needs all nodes. An unanswered write may arrive at any time.
-        if self.away.is_some() || is_restoring(self.status(at)) || contents.is_in_doubt() {
-            return Ok(false);
-        }
-        if self.request("create_snapshot", &[volume], json!({"name": name})).await.is_none() {
-            return Ok(false);
-        }
-        let (snapshot, region) =
-            (format!("{volume}@{name}"), self.random.index(contents.regions()));
-        self.needs(at, Need::Snapshot);
-        self.write(at, region..region + 1).await;
-        self.site.remove("detach_volume", &[volume]).await?;
-        if let Some(answer) = self.request("revert_snapshot", &[&snapshot], NONE).await {
-            require!(
-                !answer.is_null(),
-                Progress,
-                "the revert to {snapshot} neither ends nor is refused"
-            );
-            self.kept[at].contents = contents;
-            self.site.journal.count("reverts under scarcity");
-        }
-        self.needs(at, Need::Snapshot);
-        self.site.remove("delete_snapshot", &[&snapshot]).await.map(|()| true)
     }
 
     async fn back_up(&mut self, at: usize, volume: &str) -> bool {

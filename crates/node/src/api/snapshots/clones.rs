@@ -83,7 +83,15 @@ async fn create_new(
     let settings = crate::api::provisioning::initial(&context.cluster, create).await?;
     let snapshot = match snapshot {
         Some(snapshot) => snapshot,
-        None => take_snapshot(&context.cluster, &volume, &SnapshotLabel::default()).await?,
+        None => {
+            // The trash may give way to the snapshot, so a refusal must come first.
+            let catalogue = context.cluster.catalogue();
+            if catalogue.trash().next().is_some() {
+                let fits = catalogue.check_overcommit_of_clone(&volume, &wanted);
+                fits.map_err(|rejected| errors::refused(&context.cluster, rejected.into()))?;
+            }
+            take_snapshot(&context.cluster, &volume, &SnapshotLabel::default()).await?
+        }
     };
     let near =
         create.near.as_deref().and_then(|near| errors::node(&context.cluster, Some(near)).ok());
@@ -130,7 +138,8 @@ async fn require_room(
 ) -> Result<(), ErrorBody> {
     let purpose = holdfast_replica::ClaimPurpose::Snapshot;
     if cluster.catalogue().trash().next().is_none()
-        || Box::pin(cluster.could_claim_and(source, purpose, size_bytes)).await
+        || Box::pin(cluster.could_claim_all(std::slice::from_ref(source), purpose, size_bytes))
+            .await
     {
         return Ok(());
     }

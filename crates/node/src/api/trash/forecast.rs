@@ -1,6 +1,6 @@
 //! Estimates which volumes in the trash a new volume's data would displace. It performs no I/O.
 
-use crate::{controllers::trash::unrestored_bytes, storage::space::SpaceReport};
+use crate::{controllers::trash::unrestored_on, storage::space::SpaceReport};
 use holdfast_meta::{
     Catalogue, FeatureLevel, FillLimits, Fullness, ReplicaMember, StripeRef, Volume,
     repair_controller::{
@@ -34,8 +34,7 @@ pub(in crate::api) fn displaced<'a>(
         let drive = space.disk;
         let here = replicas.iter().filter(|it| it.disk.drive() == drive).count() as u64;
         let held: BTreeMap<_, _> = space.replicas.iter().copied().collect();
-        let running: u64 =
-            catalogue.volumes_with_backups().map(|it| unrestored_bytes(it, drive, &held)).sum();
+        let running = unrestored_on(catalogue, drive, &held);
         let mut missing = (here * bytes + running).saturating_sub(space.free_bytes);
         if catalogue.drive_fullness(drive) != Fullness::Normal {
             let limits = catalogue.fill_limits(drive).unwrap_or(limits);

@@ -1,7 +1,10 @@
 //! Lets the trash give way to a new volume.
 
 use crate::{
-    cluster::Cluster, context::NodeContext, controllers::repair::RepairController, peer::Room,
+    cluster::Cluster,
+    context::NodeContext,
+    controllers::{repair::RepairController, trash::unrestored_on},
+    peer::Room,
 };
 use holdfast_meta::{
     Catalogue, Command, Creation, Fullness, InitialSetting, MEMBERS_MAX, PartRef, VolumeName,
@@ -74,9 +77,15 @@ impl Opening {
             let is_open = |disk: PartRef<'_>| placement::accepts(&catalogue, disk, false);
             let is_closed = |disk: &DiskId| catalogue.part(*disk).is_some_and(|it| !is_open(it));
             let closed: Vec<_> = self.disks.iter().copied().filter(is_closed).collect();
-            let works = |disk: PartRef<'_>| self.spaces.contains_key(&disk.id) && is_open(disk);
-            let fits = placement::check(&catalogue, request, &works).is_ok();
-            if fits || closed.is_empty() || began.elapsed() > WAIT_MAX {
+            let fits_with = |opened: &[DiskId]| {
+                let works = |disk: PartRef<'_>| {
+                    self.spaces.contains_key(&disk.id)
+                        && (is_open(disk) || opened.contains(&disk.id))
+                };
+                placement::check(&catalogue, request, &works).is_ok()
+            };
+            // Another disk may have closed meanwhile, so that the trash would give way in vain.
+            if fits_with(&[]) || !fits_with(&closed) || began.elapsed() > WAIT_MAX {
                 return catalogue;
             }
             for disk in closed {
@@ -100,7 +109,13 @@ pub(in crate::api) async fn opening(context: &NodeContext, wanted: Wanted<'_>) -
         {
             return None;
         }
-        let observed = RepairController::observe_cluster(cluster, context.rules, &catalogue).await;
+        let mut observed =
+            RepairController::observe_cluster(cluster, context.rules, &catalogue).await;
+        // A running restore may close a disk before the trash has opened the others.
+        for drive in catalogue.drives() {
+            observed
+                .expect_data(drive.id, unrestored_on(&catalogue, drive.id, &observed.held_bytes));
+        }
         let limits = |disk: PartRef<'_>| {
             catalogue.fill_limits(disk.id.drive()).unwrap_or(context.rules.fill_limits)
         };

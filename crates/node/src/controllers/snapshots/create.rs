@@ -104,6 +104,7 @@ async fn attempt(
     }
     if catalogue.trash().next().is_some() {
         await_nodes(cluster, ids).await?;
+        Box::pin(require_room_for_group(cluster, &volumes)).await?;
     }
     let mut claims = Vec::new();
     let result = async {
@@ -120,6 +121,20 @@ async fn attempt(
         }
     }
     result
+}
+
+/// Refuses a group for whose first volumes the trash would give way in vain.
+async fn require_room_for_group(cluster: &Cluster, volumes: &[Volume]) -> Result<(), CreateError> {
+    let reserved = volumes.iter().filter(|it| it.has_reserved_space());
+    let names = Vec::from_iter(reserved.map(|it| it.name.as_str()));
+    if names.len() < 2 || cluster.could_claim_all(volumes, ClaimPurpose::Snapshot, 0).await {
+        return Ok(());
+    }
+    Err(CreateError::Reserved(format!(
+        "the available disks cannot reserve space for the snapshots of all the volumes {}; add disks, \
+         delete volumes or snapshots, or turn a reservation off",
+        names.join(", ")
+    )))
 }
 
 /// Waits for the nodes that a snapshot needs. The trash may give way to a snapshot before its engine is

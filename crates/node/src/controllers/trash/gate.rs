@@ -283,12 +283,16 @@ fn missing_bytes(catalogue: &Catalogue, measured: &Measurement, stripe: StripeId
     Some(sources.filter_map(|it| size(&it.replica)).max()?.saturating_sub(own_bytes))
 }
 
-/// The data that a running restore has yet to write to `drive`, given the `sizes` of its replicas.
-pub(crate) fn unrestored_bytes(
-    volume: &Volume,
+/// The data that all running restores have yet to write to `drive`, given the `sizes` of its replicas.
+pub(crate) fn unrestored_on(
+    catalogue: &Catalogue,
     drive: DriveId,
     sizes: &BTreeMap<ReplicaId, u64>,
 ) -> u64 {
+    catalogue.volumes_with_backups().map(|it| unrestored_bytes(it, drive, sizes)).sum()
+}
+
+fn unrestored_bytes(volume: &Volume, drive: DriveId, sizes: &BTreeMap<ReplicaId, u64>) -> u64 {
     let Some(InflowStage::Restore { point: RestorePoint::Stored(point), .. }) =
         volume.inflow().map(|it| &it.stage)
     else {
