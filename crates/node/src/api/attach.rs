@@ -37,7 +37,7 @@ pub(crate) async fn propose(
     let node = errors::node(cluster, attach.node.as_deref())?;
     let engine = restricted::engine_node(cluster, volume, node).await?;
     check_engine_limit(&cluster.catalogue(), volume, engine)?;
-    Box::pin(super::moves::check_takeover(cluster, volume, engine)).await?;
+    Box::pin(super::moves::check_takeover(cluster, volume, (node, engine))).await?;
     let read_only = attach.read_only;
     // Below level 2, attachments have no numbers, and commands have no preconditions.
     let has_conditions = !Expect { if_id: None, ..expect.clone() }.is_empty();

@@ -1,7 +1,7 @@
 //! Moves engines between nodes while clients stay connected, and starts and ends relays.
 
-use super::{errors, preconditions, read_only};
-use crate::cluster::{Cluster, Scope, name_of};
+use super::{errors, preconditions, read_only, restricted::DOWN_AFTER_MS};
+use crate::cluster::{Cluster, REPORT_MAX, Scope, name_of};
 use crate::peer::Vitals;
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, MoveVolume, Reason, RelayVolume};
 use holdfast_meta::{Command, Volume};
@@ -16,6 +16,7 @@ const RESTART_MAX: Duration = Duration::from_secs(10);
 /// The timeout for an engine move. The old node must first complete its in-flight requests, and
 /// retries a failed handover with a backoff that starts at two seconds.
 const MOVE_MAX: Duration = Duration::from_secs(20);
+const VOLUME_STAYS: &str = "the volume stays where it is; see `holdfast status`";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Moves a volume's engine to another node, and waits until it serves there.
@@ -126,12 +127,16 @@ async fn require_quorum(cluster: &Cluster, volume: &Volume, to: NodeId) -> Resul
 pub(super) async fn check_takeover(
     cluster: &Cluster,
     volume: &Volume,
-    engine: NodeId,
+    (user, engine): (NodeId, NodeId),
 ) -> Result<(), ErrorBody> {
-    let Some(from) = volume.attached.map(|it| it.node).filter(|it| *it != engine) else {
-        return Ok(());
+    let Some(from) = volume.attached.map(|it| it.node) else { return Ok(()) };
+    let checks = async {
+        if user != engine && !volume.restricted_users.contains(&user) {
+            require_present(cluster, user).await?;
+        }
+        if from == engine { Ok(()) } else { require_fit(cluster, volume, engine).await }
     };
-    let Err(refusal) = Box::pin(require_fit(cluster, volume, engine)).await else { return Ok(()) };
+    let Err(refusal) = Box::pin(checks).await else { return Ok(()) };
     let scope = volume
         .stripes()
         .fold(Scope::default(), |scope, it| scope.with_stripe(&cluster.catalogue(), it));
@@ -141,13 +146,23 @@ pub(super) async fn check_takeover(
     if is_served { Err(refusal) } else { Ok(()) }
 }
 
+/// Nobody can query a restricted node, so the leader says when it has last heard from it.
+async fn require_present(cluster: &Cluster, restricted: NodeId) -> Result<(), ErrorBody> {
+    let presence = cluster.meta.presence(REPORT_MAX).await;
+    if presence.get(&restricted).is_none_or(|it| it.silent_ms < DOWN_AFTER_MS) {
+        return Ok(());
+    }
+    let message =
+        format!("node {} is down, or cannot reach the cluster", name_of(cluster, restricted));
+    Err(ErrorBody::new(ErrorCode::Unavailable, message, VOLUME_STAYS))
+}
+
 async fn require_fit(cluster: &Cluster, volume: &Volume, engine: NodeId) -> Result<(), ErrorBody> {
     let deadline = super::volumes::PollDeadline::of(RESTART_MAX);
     while let Err(cause) = cluster.summary(engine).await {
         if !deadline.wait_for_next_poll().await {
             let message = format!("node {} does not answer: {cause}", name_of(cluster, engine));
-            let remedy = "the volume stays where it is; see `holdfast status`";
-            return Err(ErrorBody::new(ErrorCode::Unavailable, message, remedy));
+            return Err(ErrorBody::new(ErrorCode::Unavailable, message, VOLUME_STAYS));
         }
     }
     require_quorum(cluster, volume, engine).await?;

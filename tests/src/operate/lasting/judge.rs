@@ -111,9 +111,9 @@ pub(super) fn answer(
 
 /// Whether an error puts the blame on the request or on the program, where only a fault can have it.
 pub(super) fn blames_request(part: SickPart, involved: &Involved, error: &ApiError) -> bool {
-    // A failover takes an engine away from the sick node to which it was just sent.
-    let has_failed_over =
-        error.is("overtaken") && involved.named.is_some_and(|it| part.touches(it));
+    // A failover or a shutdown overrules a move to or from the sick node.
+    let has_failed_over = error.is("overtaken")
+        && involved.named.iter().chain(&involved.volume.engine).any(|it| part.touches(*it));
     let is_explained =
         error.status == 409 && names_fault(part, involved.asked, &error.explanation());
     let is_passing = ["in-progress", "no-place", "no-space"].iter().any(|it| error.is(it));

@@ -395,6 +395,8 @@ impl Trial<'_> {
         let candidates = if user > part.nodes { part.nodes } else { part.nodes + 1 };
         let to = random.weighted(&[(2, part.node), (1, part.nodes), (1, random.index(candidates))])
             % candidates;
+        let is_absent = part.is_cut_off_restricted(part.node) && random.one_in(2);
+        let to = if is_absent { part.node } else { to };
         let (volume, is_encrypted) = (Placement::of(&shown), shown["wrapped_by"].is_string());
         let what = format!(
             "{name} with {volume} is not served at {} after a move to {}",
@@ -403,7 +405,7 @@ impl Trial<'_> {
         );
         let involved = Involved { named: Some(to), volume, is_encrypted, ..Involved::default() };
         // A takeover would disconnect the clients, unless it is refused.
-        let is_takeover = !part.has_metadata(to) && random.one_in(2);
+        let is_takeover = is_absent || !part.has_metadata(to) && random.one_in(2);
         let id = if is_takeover { "attach_volume" } else { "move_volume" };
         let moved = self.ask(id, &[name], json!({"node": node_name(to)}), involved).await;
         if !self.is_served(subject, user, SERVICE_MAX).await? {
