@@ -349,9 +349,25 @@ impl Members<'_> {
             require!(is_storage, Progress, "a compute node does not become a storage node: {node}");
             Ok(())
         });
-        let joined = joined.await;
-        self.end(daemon).await.and(joined)?;
+        let mut outcome = joined.await;
+        if outcome.is_ok() && self.world.random.one_in(2) {
+            outcome = self.remove_itself(name).await;
+        }
+        self.end(daemon).await.and(outcome)?;
         self.replace_storage_node().await
+    }
+
+    /// A node that is asked to remove itself must answer before it exits.
+    async fn remove_itself(&self, name: &str) -> Checked {
+        // The node becomes a voter meanwhile, if the group wants one more.
+        sleep(TRIAL).await;
+        let answer = self.site.call_at(self.compute, "remove_node", &[name], NONE).await;
+        // It may have received a replica.
+        let is_clear = answer.as_ref().map_or_else(|error| error.status == 409, |_| true);
+        require!(is_clear, Truth, "a node that removes itself answers {answer:?}");
+        // The others revoke its key and the join tokens only after it has left their group.
+        sleep(TRIAL).await;
+        Ok(())
     }
 
     async fn abandon_join(&self) -> Checked {

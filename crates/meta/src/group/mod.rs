@@ -378,7 +378,11 @@ impl MetaGroup {
         // A node that removes itself may never apply that.
         self.inner.commit(Command::RemoveNode { node, force }, within, within).await?;
         let mut status = self.watch_status();
-        let left = |status: &MetaStatus| !status.changing && !status.addresses.contains_key(&node);
+        let left = |status: &MetaStatus| match node == self.inner.me() {
+            // This node stops once it has no role, and so never sees its address go.
+            true => !status.voters.contains(&node) && status.leader != Some(node),
+            false => !status.changing && !status.addresses.contains_key(&node),
+        };
         let gone = status.wait_for(left);
         match tokio::time::timeout_at(until, gone).await {
             Ok(Ok(_)) => Ok(()),
