@@ -1,6 +1,7 @@
 //! Snapshot operations on the engines and replicas of any node, this one included.
 
 use super::{Cluster, Scope};
+use crate::controllers::hung::unless_stalled;
 use crate::peer::{PeerQuery, PeerResponse, QueryError, Room, SnapshotQuery, SnapshotResponse};
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use holdfast_engine::runtime::{SnapshotAction, SnapshotError, SnapshotPoint};
@@ -103,7 +104,7 @@ impl Cluster {
     pub(crate) async fn snapshot_request(
         &self,
         stripe: StripeId,
-        &ReplicaMember { node, replica, .. }: &ReplicaMember,
+        &ReplicaMember { node, replica, disk, .. }: &ReplicaMember,
         request: SnapshotRequest,
     ) -> Result<SnapshotReply, SnapshotCallError> {
         let is_diff = matches!(
@@ -112,7 +113,13 @@ impl Cluster {
         );
         let within = if is_diff { super::APPLY_MAX } else { REQUEST_MAX };
         let query = SnapshotQuery::Request { replica, request };
-        match self.snapshot_query(node, stripe, query, within).await? {
+        // A diff waits for an apply pass, which may take minutes, but not for a disk that hangs.
+        let asked = self.snapshot_query(node, stripe, query, within);
+        let answer = match is_diff {
+            true => unless_stalled(self, (node, disk), within, asked).await,
+            false => asked.await,
+        };
+        match answer? {
             SnapshotResponse::Reply(reply) => Ok(reply),
             _ => Err(QueryError::Unexpected.into()),
         }

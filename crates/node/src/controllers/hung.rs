@@ -25,10 +25,21 @@ pub(crate) async fn unless_hung<T, E: From<QueryError>>(
     disk: DiskId,
     query: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
+    unless_stalled(cluster, (node, disk), WITHOUT_READ_MAX, query).await
+}
+
+/// Like [`unless_hung`], but a disk may complete only writes for `without_read_max`.
+pub(crate) async fn unless_stalled<T, E: From<QueryError>>(
+    cluster: &Cluster,
+    (node, disk): (NodeId, DiskId),
+    without_read_max: Duration,
+    query: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let hung = Box::pin(until_hung(cluster, node, disk.drive(), without_read_max));
     tokio::select! {
         biased;
         answer = query => answer,
-        error = Box::pin(until_hung(cluster, node, disk.drive())) => Err(error.into()),
+        error = hung => Err(error.into()),
     }
 }
 
@@ -39,7 +50,12 @@ pub(crate) async fn hung_drives(cluster: &Cluster, nodes: Vec<NodeId>) -> BTreeS
     paces.filter(|it| it.1.is_hung).map(|it| it.0).collect()
 }
 
-async fn until_hung(cluster: &Cluster, node: NodeId, drive: DriveId) -> QueryError {
+async fn until_hung(
+    cluster: &Cluster,
+    node: NodeId,
+    drive: DriveId,
+    without_read_max: Duration,
+) -> QueryError {
     let mut backoff = Backoff::new(CHECK_FIRST, CHECK_MAX);
     let began = Instant::now();
     loop {
@@ -49,19 +65,17 @@ async fn until_hung(cluster: &Cluster, node: NodeId, drive: DriveId) -> QueryErr
             return QueryError::Silent { silent_ms };
         }
         let vitals = cluster.vitals(vec![node]).await.remove(&node).unwrap_or_default();
-        if vitals
-            .disk_paces
-            .iter()
-            .any(|(disk, pace)| *disk == drive && has_stalled(pace, began.elapsed()))
-        {
+        if vitals.disk_paces.iter().any(|(disk, pace)| {
+            *disk == drive && has_stalled(pace, began.elapsed(), without_read_max)
+        }) {
             return QueryError::Failed("its disk has stalled".to_owned());
         }
     }
 }
 
-fn has_stalled(pace: &DiskPace, waited: Duration) -> bool {
+fn has_stalled(pace: &DiskPace, waited: Duration, without_read_max: Duration) -> bool {
     // The disk may have had nothing to read before the query.
-    pace.is_hung || waited.min(Duration::from_micros(pace.without_read_us)) >= WITHOUT_READ_MAX
+    pace.is_hung || waited.min(Duration::from_micros(pace.without_read_us)) >= without_read_max
 }
 
 #[cfg(test)]
@@ -71,8 +85,8 @@ mod tests {
     #[test]
     fn a_disk_that_completes_only_writes_is_given_up() {
         let writing = DiskPace { without_read_us: 3_600_000_000, ..DiskPace::default() };
-        assert!(!has_stalled(&writing, CHECK_MAX));
-        assert!(has_stalled(&writing, WITHOUT_READ_MAX));
-        assert!(!has_stalled(&DiskPace::default(), WITHOUT_READ_MAX));
+        assert!(!has_stalled(&writing, CHECK_MAX, WITHOUT_READ_MAX));
+        assert!(has_stalled(&writing, WITHOUT_READ_MAX, WITHOUT_READ_MAX));
+        assert!(!has_stalled(&DiskPace::default(), WITHOUT_READ_MAX, WITHOUT_READ_MAX));
     }
 }
