@@ -64,6 +64,12 @@ fn a_hung_disk_pauses_no_client_of_a_quiet_cluster() {
 }
 
 #[test]
+fn an_interrupted_change_reports_its_outcome_and_leaves_nothing_behind() {
+    let scenario = scenario(1, Event::Interruptions, &[Sickness::DeadLeader]);
+    assert_passes(&simulator(None).run(&scenario).unwrap(), "changes judged after a fault");
+}
+
+#[test]
 fn a_volume_survives_overlapping_faults() {
     assert_passes(
         &simulator(None).run(&scenario(1, Event::Overlap, &[])).unwrap(),

@@ -262,21 +262,43 @@ fn snapshots_survive_the_stored_format_with_their_indexes() {
     assert_eq!(read.catalogue, state.catalogue);
 }
 
+fn replica_with_later_epoch(catalogue: &Catalogue) -> crate::LabelReport {
+    let (volume, incarnation) = (demo(catalogue), crate::Incarnation::FIRST);
+    crate::LabelReport {
+        volume: VOLUME.first_stripe(),
+        replica: volume.stripes[0].set.members[0].replica,
+        history: volume.stripes[0].history,
+        promised: volume.epoch.next(),
+        blocks: 1,
+        replica_label: crate::ReplicaLabel::of(catalogue, volume.lowest_stripe(), incarnation),
+    }
+}
+
+#[test]
+fn a_diverged_replica_still_gives_its_volume_the_later_size() {
+    let mut catalogue = sample();
+    catalogue.cluster_mut().id = Some(ClusterId::from_u128(1));
+    let (incarnation, mut held) = (crate::Incarnation::FIRST, replica_with_later_epoch(&catalogue));
+    let mut volume = demo(&catalogue).clone();
+    volume.stripes[0].doubts.insert(held.replica, crate::Doubt::Diverged);
+    let later_bytes = 2 * volume.size_bytes;
+    catalogue.volumes.put(volume);
+    assert_eq!(catalogue.newer_replica(incarnation, &held), None);
+
+    held.replica_label.as_mut().unwrap().size_bytes = later_bytes;
+    let newer = catalogue.newer_replica(incarnation, &held).unwrap();
+    catalogue.mark_outdated(incarnation, 1, &[newer]);
+    assert_eq!(demo(&catalogue).size_bytes, later_bytes);
+    assert_eq!(catalogue.newer_replica(incarnation, &held), None);
+}
+
 #[test]
 fn a_replica_with_a_forgotten_epoch_cancels_a_pending_revert() {
     let mut catalogue = sample();
     catalogue.cluster_mut().id = Some(ClusterId::from_u128(1));
     take(&mut catalogue, 1, named("a"));
     apply(&mut catalogue, SnapshotChange::Revert { snapshot: id(1), engine: node_id(1) });
-    let (volume, incarnation) = (demo(&catalogue), crate::Incarnation::FIRST);
-    let held = crate::LabelReport {
-        volume: VOLUME.first_stripe(),
-        replica: volume.stripes[0].set.members[0].replica,
-        history: volume.stripes[0].history,
-        promised: volume.epoch.next(),
-        blocks: 1,
-        replica_label: crate::ReplicaLabel::of(&catalogue, volume.lowest_stripe(), incarnation),
-    };
+    let (incarnation, held) = (crate::Incarnation::FIRST, replica_with_later_epoch(&catalogue));
     let newer = catalogue.newer_replica(incarnation, &held).unwrap();
     catalogue.mark_outdated(incarnation, 1, &[newer]);
     assert!(demo(&catalogue).revert.is_none() && demo(&catalogue).snapshots_unchecked);
