@@ -163,7 +163,7 @@ impl CatchUpDriver<'_> {
     fn abandon_best_log(&mut self) -> CatchUpOutcome {
         let behind = self.members.which(|member| member.is(LinkState::Behind) && !member.suspect);
         if self.state.name() != StateName::Recovering
-            || !self.set.quorums().intersects_every_quorum(behind.and(self.set.quorums().voters()))
+            || !self.members.can_recover_from(behind, self.set, self.volume.bounds.commit.1)
         {
             return CatchUpOutcome::Nothing;
         }

@@ -2,11 +2,13 @@
 //! (ADR 0070). Neither remedy needs any space:
 //!
 //! - If the full members intersect every commit quorum, the records that they all lack were never
-//!   committed. Recovery drops those records, and a serving engine restarts so that it can.
+//!   committed, unless the metadata group has recorded a later commit (ADR 0102). Recovery drops
+//!   those records, and a serving engine restarts so that it can.
 //! - Otherwise those records may be committed, so the set shrinks to the members that hold them.
 
 use super::member::MemberProgress;
 use super::{LinkState, Log, MemberSet, Members, Quorums, ReplicaSet};
+use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
 use std::time::{Duration, Instant};
 
@@ -17,13 +19,26 @@ impl Members {
             && !active(Mutant::TailWaitsForSpace)
     }
 
+    /// Returns whether recovery could continue from the best log among the members in `behind`. A
+    /// rollback, or a voter that has given way in the trash, can leave them all short of the `recorded` commit.
+    pub(super) fn can_recover_from(
+        &self,
+        behind: MemberSet,
+        set: &ReplicaSet,
+        recorded: Lsn,
+    ) -> bool {
+        let voters = behind.and(set.quorums().voters());
+        set.quorums().intersects_every_quorum(voters)
+            && !voters.and(self.which(|member| member.next > recorded)).is_empty()
+    }
+
     /// Returns a smaller set of only the streaming members, if they lack a quorum that only full
     /// members could complete. The streaming and the full members together must be a majority, so
     /// that every majority learns of the new set (ADR 0024).
     pub(super) fn set_without_full(
         &self,
         set: &ReplicaSet,
-        log: &Log,
+        (log, recorded): (&Log, Lsn),
         now: Instant,
     ) -> Option<MemberSet> {
         let (quorums, period) = (set.quorums(), set.shrink_after());
@@ -41,7 +56,7 @@ impl Members {
         let refusing = self.which(|member| member.is_full_for(Duration::ZERO));
         let is_only_remedy = quorums.commits(kept.union(full))
             && others.without(self.which(is_gone)).is_empty()
-            && !quorums.intersects_every_quorum(refusing);
+            && !self.can_recover_from(refusing, set, recorded);
         let holders = self.which(|member| member.matched >= log.last());
         (is_only_remedy && Quorums::new(kept, None).commits(holders)).then_some(kept)
     }

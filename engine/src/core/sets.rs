@@ -258,6 +258,8 @@ impl PendingSetChange {
 pub(super) struct SetChanger<'a> {
     /// Whether a request or a record is in flight.
     pub(super) is_in_use: bool,
+    /// The commit that the metadata group has recorded.
+    pub(super) recorded: Lsn,
     pub(super) state: &'a Lifecycle,
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
@@ -319,7 +321,9 @@ impl SetChanger<'_> {
             // An idle volume keeps its set, so that a whole cluster's shutdown costs no redundancy.
             .or_else(|| self.set.without_stopping(streaming).filter(|_| self.is_in_use))
             .or_else(|| self.set_with_room_for_learner(streaming))
-            .or_else(|| self.members.set_without_full(self.set, self.log, self.time.now?));
+            .or_else(|| {
+                self.members.set_without_full(self.set, (self.log, self.recorded), self.time.now?)
+            });
         if let Some(members) = members {
             let until = self.time.now.map(|now| now + PROPOSE_TIMEOUT);
             self.set.change = Some(PendingSetChange { members, proposed: false, until });

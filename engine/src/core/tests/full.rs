@@ -2,6 +2,7 @@
 
 use super::rig::{SHRINK_AFTER, TestEngine};
 use crate::core::{EngineEvent, MemberId, StateName};
+use holdfast_types::{Epoch, Lsn};
 use holdfast_wire::{Refusal, StreamSession, catchup::CatchUpError};
 
 fn cannot_catch_up(rig: &mut TestEngine, member: u8) -> Vec<String> {
@@ -34,6 +35,21 @@ fn recovery_drops_records_that_a_full_majority_lacks() {
 #[test]
 fn the_set_shrinks_to_the_holders_of_records_that_may_be_committed() {
     let mut rig = recovering();
+    rig.tick(SHRINK_AFTER);
+    assert_eq!(cannot_catch_up(&mut rig, 1), ["propose 0 after generation 1"]);
+    rig.decided(2, &[0], true);
+    rig.turn();
+    rig.ack_now(0, 21);
+    assert_eq!(rig.turn().last().unwrap(), "serving");
+}
+
+#[test]
+fn the_set_shrinks_if_its_full_members_lack_a_recorded_commit() {
+    let mut rig = TestEngine::fencing(2);
+    rig.core.volume.bounds.commit = (Epoch::new(4), Lsn::new(20));
+    rig.promise(0, &[(4, 1)], 20);
+    rig.promise(1, &[(4, 1)], 8);
+    assert_eq!(cannot_catch_up(&mut rig, 1), [""; 0]);
     rig.tick(SHRINK_AFTER);
     assert_eq!(cannot_catch_up(&mut rig, 1), ["propose 0 after generation 1"]);
     rig.decided(2, &[0], true);
