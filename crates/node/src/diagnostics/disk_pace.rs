@@ -87,6 +87,12 @@ struct SlowPeriod {
     took_us: u64,
 }
 
+impl SlowPeriod {
+    fn has_lasted(&self, measured_us: u64) -> bool {
+        measured_us >= self.since_us + LASTING_US && self.took_us >= SLOW_TOTAL_US
+    }
+}
+
 #[derive(Default)]
 struct PaceMeter {
     /// Any disk of the node counts, because they may share a device.
@@ -122,12 +128,14 @@ impl PaceMeter {
         let own_us = std::mem::take(&mut self.took_us);
         // Waits for a core stay in the figures that serve as references, which must not be too low.
         let observed_us = own_us.max(unqueued_us);
-        (self.measured_us, self.stalled_us) = (self.now_us, 0);
+        let previous_us = std::mem::replace(&mut self.measured_us, self.now_us);
+        self.stalled_us = 0;
         self.recent_us = Some(observed_us / operations);
         self.total_us += observed_us;
         self.total_operations += operations;
         if self.is_rebuilding && (SLOW_US..REBUILD_SLOW_US).contains(&latency_us) {
-            self.slow = None;
+            // A slow disk causes catch-ups, so these excuse no slowness that had lasted without them.
+            self.slow.take_if(|slow| !slow.has_lasted(previous_us));
         } else if latency_us >= SLOW_US {
             let since_us = self.now_us;
             self.slow.get_or_insert(SlowPeriod { since_us, took_us: 0 }).took_us += own_us;
@@ -142,13 +150,10 @@ impl PaceMeter {
     }
 
     fn pace(&self) -> DiskPace {
-        let has_lasted = |slow: &SlowPeriod| {
-            self.measured_us >= slow.since_us + LASTING_US && slow.took_us >= SLOW_TOTAL_US
-        };
         DiskPace {
             recent_us: self.recent_us,
             usual_us: self.usual_us,
-            stays_slow: self.slow.as_ref().is_some_and(has_lasted),
+            stays_slow: self.slow.as_ref().is_some_and(|it| it.has_lasted(self.measured_us)),
             is_hung: self.stalled_us >= HUNG_US,
             without_read_us: self.without_read_us,
         }
@@ -203,6 +208,23 @@ mod tests {
     fn only_a_disk_with_operations_in_flight_is_hung() {
         assert!(after(&[(0, 1000, 0); 10]).is_hung);
         assert!(!after(&[(0, 0, 0); 10]).is_hung);
+    }
+
+    #[test]
+    fn a_rebuild_does_not_excuse_slowness_that_has_lasted_before_it() {
+        for (seconds_before, is_slow) in [(5, false), (6, true)] {
+            let (mut meter, length_us) = (PaceMeter::default(), 1_000_000);
+            for second in 0..20 {
+                meter.is_rebuilding = second >= seconds_before;
+                meter.add(Interval {
+                    length_us,
+                    operations: 10,
+                    took_us: length_us,
+                    cpu_wait_us: 0,
+                });
+            }
+            assert_eq!(meter.pace().stays_slow, is_slow);
+        }
     }
 
     #[test]
