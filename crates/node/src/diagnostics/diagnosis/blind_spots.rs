@@ -47,7 +47,8 @@ pub(super) fn reason(report: &Report<'_>, volume: &StripeEvidence) -> Option<&'s
     let is_hidden =
         |node| !evidence.is_up(node) && !report.blames(Component::Node(node), &[Cause::NodeDown]);
     let lacks_witness = match volume.engine {
-        Some(engine) => is_hidden(engine),
+        // The others may have moved the engine since this node lost the metadata group.
+        Some(engine) => is_hidden(engine) || evidence.stale.is_some() && is_elsewhere(engine),
         None => volume.nodes().any(is_hidden),
     };
     (lacks_witness && report.blames(Component::Node(evidence.me), &[Cause::NetworkPartition]))

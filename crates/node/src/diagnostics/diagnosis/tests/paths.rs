@@ -5,7 +5,7 @@ use crate::{
     diagnostics::diagnosis::{Conditions, Evidence},
     peer::{PathFault, Symptom},
 };
-use holdfast_api::types::{Cause::NetworkPartition, Severity};
+use holdfast_api::types::{Cause::NetworkPartition, HealthState, Severity};
 
 /// Adds a fault that has just begun.
 pub(super) fn fail(
@@ -39,6 +39,16 @@ fn a_node_behind_a_firewall_blames_itself_and_not_the_quorum() {
     let mut evidence = Evidence { stale: Some("no leader".to_owned()), ..unprobed() };
     (2..=3).for_each(|from| fail(&mut evidence, from, 1, false).is_lasting = true);
     assert_problems(&evidence, &[(NetworkPartition, "node1")]);
+}
+
+#[test]
+fn a_node_that_is_cut_off_does_not_judge_an_engine_that_may_have_moved() {
+    let mut evidence = Evidence { me: node(2), ..unprobed() };
+    [1, 3].into_iter().for_each(|from| fail(&mut evidence, from, 2, false).is_lasting = true);
+    evidence.volumes[0].not_serving = Some("is being attached".to_owned());
+    assert_eq!(Conditions::of(&evidence).state(DB), HealthState::InDanger);
+    evidence.stale = Some("no leader".to_owned());
+    assert_eq!(Conditions::of(&evidence).state(DB), HealthState::Unknown);
 }
 
 #[test]
