@@ -7,6 +7,7 @@ mod clocks;
 pub(crate) mod events;
 mod failures;
 pub(crate) mod handovers;
+pub(crate) mod hung;
 mod lag;
 mod outdated;
 mod paths;

@@ -8,7 +8,6 @@ pub(crate) mod dependency_probes;
 pub(crate) mod disk_monitor;
 pub(crate) mod earlier_minimum;
 pub(crate) mod handover;
-pub(crate) mod hung;
 pub(crate) mod reconcile;
 pub(crate) mod registration;
 pub(crate) mod repair;

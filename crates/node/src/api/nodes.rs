@@ -3,9 +3,9 @@
 use super::{disk_takeover, errors, grants};
 use crate::{
     DiskConfig, NodeError, StoreConfig,
+    cluster::hung::hung_drives,
     cluster::{Cluster, PROPOSE_MAX},
     context::NodeContext,
-    controllers::hung::hung_drives,
     peer::{PeerQuery, PeerResponse, QueryError},
     security::{self, key_rotation},
     storage::disks,

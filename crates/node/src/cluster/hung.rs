@@ -2,10 +2,8 @@
 //!
 //! A short timeout cannot do that, because a healthy disk delays a scrub in favour of its clients.
 
-use crate::{
-    cluster::{Cluster, SILENT_MS},
-    peer::{DiskPace, QueryError},
-};
+use super::{Cluster, SILENT_MS};
+use crate::peer::{DiskPace, QueryError};
 use holdfast_types::{Backoff, DiskId, DriveId, NodeId};
 use std::{
     collections::BTreeSet,

@@ -1,7 +1,6 @@
 //! Snapshot operations on the engines and replicas of any node, this one included.
 
-use super::{Cluster, Scope};
-use crate::controllers::hung::unless_stalled;
+use super::{Cluster, Scope, hung::unless_stalled};
 use crate::peer::{PeerQuery, PeerResponse, QueryError, Room, SnapshotQuery, SnapshotResponse};
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use holdfast_engine::runtime::{SnapshotAction, SnapshotError, SnapshotPoint};

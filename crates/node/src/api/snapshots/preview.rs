@@ -2,9 +2,9 @@
 
 use super::{find, latest, status};
 use crate::{
+    cluster::hung::unless_hung,
     cluster::{Cluster, name_of},
     context::NodeContext,
-    controllers::hung::unless_hung,
     peer::{PeerQuery, PeerResponse, SpaceQuery, SpaceResponse},
 };
 use holdfast_api::types::{DeletionPreview, ErrorBody, ErrorCode, FreedOnDisk, SnapshotRange};

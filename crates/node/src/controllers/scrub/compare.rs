@@ -1,7 +1,7 @@
 //! Compares a volume's replicas online, by sending the requests of a [`Walk`] to their nodes. If a
 //! replica cannot be read to the end, the result is incomplete, never identical.
 
-use crate::controllers::hung::unless_hung;
+use crate::cluster::hung::unless_hung;
 use crate::{
     cluster::{Cluster, name_of},
     peer::{

@@ -1,7 +1,7 @@
 //! Lists a volume's snapshots for a scrub, and repairs their blocks in place.
 
+use crate::cluster::hung::unless_hung;
 use crate::cluster::{Cluster, SnapshotCallError, name_of};
-use crate::controllers::hung::unless_hung;
 use holdfast_meta::{FeatureLevel, StripeRef};
 use holdfast_types::{BlockNo, SnapshotId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotReport, SnapshotRequest};

@@ -4,7 +4,7 @@ use super::{
     create::{CreateError, check_space},
     engine_node,
 };
-use crate::{cluster::Cluster, controllers::hung::hung_drives};
+use crate::cluster::{Cluster, hung::hung_drives};
 use futures_util::future::try_join_all;
 use holdfast_meta::{
     Command, FillLimits, NewClone, PartRef, PlacementRules, Rejected, ReplicaMember, ReplicaSet,
