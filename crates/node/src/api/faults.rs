@@ -92,7 +92,10 @@ fn describe(condition: &Condition) -> String {
 
 fn may_follow_from_fault(error: &ErrorBody) -> bool {
     matches!(error.code, ErrorCode::Unavailable | ErrorCode::Timeout)
-        || matches!(error.reason, Reason::NoPlace | Reason::NoSpace | Reason::InProgress)
+        || matches!(
+            error.reason,
+            Reason::NoPlace | Reason::NoSpace | Reason::InProgress | Reason::Overtaken
+        )
 }
 
 fn is_named(condition: &Condition, dependencies: &[Dependency], role: Role) -> bool {

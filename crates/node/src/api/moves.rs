@@ -131,10 +131,21 @@ pub(super) async fn check_takeover(
 ) -> Result<(), ErrorBody> {
     let Some(from) = volume.attached.map(|it| it.node) else { return Ok(()) };
     let checks = async {
-        if user != engine && !volume.restricted_users.contains(&user) {
+        let is_new_user = match user == engine {
+            true => volume.has_remote_clients(),
+            false => !volume.restricted_users.contains(&user),
+        };
+        if is_new_user && user != engine {
             require_present(cluster, user).await?;
         }
-        if from == engine { Ok(()) } else { require_fit(cluster, volume, engine).await }
+        if from != engine {
+            require_answer(cluster, engine).await?;
+            require_quorum(cluster, volume, engine).await?;
+        } else if !is_new_user {
+            return Ok(());
+        }
+        let change = format!("the attachment of volume {}", volume.name);
+        Box::pin(require_working_stores(cluster, vec![engine], change)).await
     };
     let Err(refusal) = Box::pin(checks).await else { return Ok(()) };
     let scope = volume
@@ -157,7 +168,7 @@ async fn require_present(cluster: &Cluster, restricted: NodeId) -> Result<(), Er
     Err(ErrorBody::new(ErrorCode::Unavailable, message, VOLUME_STAYS))
 }
 
-async fn require_fit(cluster: &Cluster, volume: &Volume, engine: NodeId) -> Result<(), ErrorBody> {
+async fn require_answer(cluster: &Cluster, engine: NodeId) -> Result<(), ErrorBody> {
     let deadline = super::volumes::PollDeadline::of(RESTART_MAX);
     while let Err(cause) = cluster.summary(engine).await {
         if !deadline.wait_for_next_poll().await {
@@ -165,9 +176,7 @@ async fn require_fit(cluster: &Cluster, volume: &Volume, engine: NodeId) -> Resu
             return Err(ErrorBody::new(ErrorCode::Unavailable, message, VOLUME_STAYS));
         }
     }
-    require_quorum(cluster, volume, engine).await?;
-    let change = format!("the attachment of volume {}", volume.name);
-    Box::pin(require_working_stores(cluster, vec![engine], change)).await
+    Ok(())
 }
 
 /// Refuses a further node for an attached volume if it or the engine's node would not admit its clients.
