@@ -163,7 +163,7 @@ impl CatchUpDriver<'_> {
     fn abandon_best_log(&mut self) -> CatchUpOutcome {
         let behind = self.members.which(|member| member.is(LinkState::Behind) && !member.suspect);
         if self.state.name() != StateName::Recovering
-            || !self.members.can_recover_from(behind, self.set, self.volume.bounds.commit.1)
+            || !self.members.can_recover_from(behind, self.set, &self.volume.bounds)
         {
             return CatchUpOutcome::Nothing;
         }

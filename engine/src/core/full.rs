@@ -7,9 +7,9 @@
 //! - Otherwise those records may be committed, so the set shrinks to the members that hold them.
 
 use super::member::MemberProgress;
-use super::{LinkState, Log, MemberSet, Members, Quorums, ReplicaSet};
-use holdfast_types::Lsn;
+use super::{LinkState, Log, MemberId, MemberSet, Members, Quorums, ReplicaSet};
 use holdfast_types::mutant::{Mutant, active};
+use holdfast_types::{Lsn, ProgressBounds};
 use std::time::{Duration, Instant};
 
 impl Members {
@@ -19,17 +19,20 @@ impl Members {
             && !active(Mutant::TailWaitsForSpace)
     }
 
-    /// Returns whether recovery could continue from the best log among the members in `behind`. A
-    /// rollback, or a voter that has given way in the trash, can leave them all short of the `recorded` commit.
+    /// Returns whether recovery could continue from the best log among the members in `behind`. Members
+    /// that were rolled back prove nothing, and a voter that has given way in the trash can leave
+    /// all of them short of the recorded commit.
     pub(super) fn can_recover_from(
         &self,
         behind: MemberSet,
         set: &ReplicaSet,
-        recorded: Lsn,
+        bounds: &ProgressBounds<MemberId>,
     ) -> bool {
-        let voters = behind.and(set.quorums().voters());
-        set.quorums().intersects_every_quorum(voters)
-            && !voters.and(self.which(|member| member.next > recorded)).is_empty()
+        let last = |member: &MemberProgress| member.next.prev().unwrap_or(Lsn::ZERO);
+        let sound = self.which(|member| !bounds.is_rolled_back(member.id, last(member)));
+        let witnesses = behind.and(sound).and(set.quorums().voters());
+        set.quorums().intersects_every_quorum(witnesses)
+            && !witnesses.and(self.which(|member| last(member) >= bounds.commit.1)).is_empty()
     }
 
     /// Returns a smaller set of only the streaming members, if they lack a quorum that only full
@@ -38,7 +41,8 @@ impl Members {
     pub(super) fn set_without_full(
         &self,
         set: &ReplicaSet,
-        (log, recorded): (&Log, Lsn),
+        log: &Log,
+        bounds: &ProgressBounds<MemberId>,
         now: Instant,
     ) -> Option<MemberSet> {
         let (quorums, period) = (set.quorums(), set.shrink_after());
@@ -56,7 +60,7 @@ impl Members {
         let refusing = self.which(|member| member.is_full_for(Duration::ZERO));
         let is_only_remedy = quorums.commits(kept.union(full))
             && others.without(self.which(is_gone)).is_empty()
-            && !self.can_recover_from(refusing, set, recorded);
+            && !self.can_recover_from(refusing, set, bounds);
         let holders = self.which(|member| member.matched >= log.last());
         (is_only_remedy && Quorums::new(kept, None).commits(holders)).then_some(kept)
     }

@@ -81,8 +81,7 @@ impl EngineCore {
     pub(super) fn set_changer(&mut self) -> SetChanger<'_> {
         let is_in_use =
             self.in_flight() > 0 || !self.log.all_is_committed() || !self.snapshots.is_idle();
-        let recorded = self.volume.bounds.commit.1;
-        let Self { state, time, log, members, set, out, .. } = self;
-        SetChanger { is_in_use, recorded, state, time, log, members, set, out }
+        let Self { volume, state, time, log, members, set, out, .. } = self;
+        SetChanger { is_in_use, bounds: &volume.bounds, state, time, log, members, set, out }
     }
 }

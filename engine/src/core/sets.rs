@@ -28,7 +28,7 @@ use super::{
 };
 use super::{member::MemberProgress, stopping::StoppingMembers};
 use holdfast_types::mutant::{Mutant, active};
-use holdfast_types::{Generation, Lsn};
+use holdfast_types::{Generation, Lsn, ProgressBounds};
 use holdfast_wire::Refusal;
 use smallvec::SmallVec;
 use std::time::{Duration, Instant};
@@ -258,8 +258,7 @@ impl PendingSetChange {
 pub(super) struct SetChanger<'a> {
     /// Whether a request or a record is in flight.
     pub(super) is_in_use: bool,
-    /// The commit that the metadata group has recorded.
-    pub(super) recorded: Lsn,
+    pub(super) bounds: &'a ProgressBounds<MemberId>,
     pub(super) state: &'a Lifecycle,
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
@@ -322,7 +321,7 @@ impl SetChanger<'_> {
             .or_else(|| self.set.without_stopping(streaming).filter(|_| self.is_in_use))
             .or_else(|| self.set_with_room_for_learner(streaming))
             .or_else(|| {
-                self.members.set_without_full(self.set, (self.log, self.recorded), self.time.now?)
+                self.members.set_without_full(self.set, self.log, self.bounds, self.time.now?)
             });
         if let Some(members) = members {
             let until = self.time.now.map(|now| now + PROPOSE_TIMEOUT);

@@ -44,18 +44,21 @@ fn the_set_shrinks_to_the_holders_of_records_that_may_be_committed() {
 }
 
 #[test]
-fn the_set_shrinks_if_its_full_members_lack_a_recorded_commit() {
-    let mut rig = TestEngine::fencing(2);
-    rig.core.volume.bounds.commit = (Epoch::new(4), Lsn::new(20));
-    rig.promise(0, &[(4, 1)], 20);
-    rig.promise(1, &[(4, 1)], 8);
-    assert_eq!(cannot_catch_up(&mut rig, 1), [""; 0]);
-    rig.tick(SHRINK_AFTER);
-    assert_eq!(cannot_catch_up(&mut rig, 1), ["propose 0 after generation 1"]);
-    rig.decided(2, &[0], true);
-    rig.turn();
-    rig.ack_now(0, 21);
-    assert_eq!(rig.turn().last().unwrap(), "serving");
+fn the_set_shrinks_if_its_full_members_lack_a_recorded_commit_or_were_rolled_back() {
+    for (commit, rolled_back) in [(20, Vec::new()), (8, vec![MemberId(1)])] {
+        let mut rig = TestEngine::fencing(2);
+        rig.core.volume.bounds.commit = (Epoch::new(4), Lsn::new(commit));
+        rig.core.volume.bounds.rolled_back = rolled_back;
+        rig.promise(0, &[(4, 1)], 20);
+        rig.promise(1, &[(4, 1)], 8);
+        assert_eq!(cannot_catch_up(&mut rig, 1), [""; 0]);
+        rig.tick(SHRINK_AFTER);
+        assert_eq!(cannot_catch_up(&mut rig, 1), ["propose 0 after generation 1"]);
+        rig.decided(2, &[0], true);
+        rig.turn();
+        rig.ack_now(0, 21);
+        assert_eq!(rig.turn().last().unwrap(), "serving");
+    }
 }
 
 #[test]
