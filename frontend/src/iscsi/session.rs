@@ -353,7 +353,9 @@ impl IscsiSession {
                 NexusEvent::Managed { id, response } => self.managed(id, response),
             }
         }
+        // A reset may still wait for the commands of another session.
         if !self.tasks.run()
+            && self.managing.is_empty()
             && let Some(logout) = self.pending_logout.take()
         {
             self.send_logout_response(&logout);

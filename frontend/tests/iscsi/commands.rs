@@ -164,6 +164,29 @@ fn a_reset_waits_for_commands_in_flight() {
 }
 
 #[test]
+fn a_logout_does_not_overtake_a_reset_that_waits_for_another_session() {
+    let server = Server::start();
+    let (mut initiator, mut other) =
+        (Initiator::logged_in(&server, &[]), Initiator::connect(&server));
+    other.isid[5] = 9;
+    other.log_in(&[]);
+    // This consumes the unit attention of a new session.
+    other.ask(&[0; 6], None);
+    server.hold(true);
+    let write = other.command(&write_10(0, 1), WRITE, 512);
+    other.send(write, &[1; 512]);
+    eventually("the write", || !server.log().is_empty());
+    for (opcode, flags) in [(request::TASK_MANAGEMENT, 5), (request::LOGOUT, 0)] {
+        let header = initiator.at_once(opcode, flags);
+        initiator.send(header, &[]);
+    }
+    initiator.hears_nothing();
+    server.resume();
+    let answers = [(); 2].map(|()| initiator.receive().header.opcode());
+    assert_eq!(answers, [response::TASK_MANAGEMENT, response::LOGOUT]);
+}
+
+#[test]
 fn a_data_digest_error_fails_the_command() {
     let server = Server::start();
     let keys = [("HeaderDigest", "CRC32C"), ("DataDigest", "CRC32C"), ("ImmediateData", "No")];
