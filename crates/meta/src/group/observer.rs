@@ -19,6 +19,8 @@ use tokio::time::{Instant, sleep};
 
 /// How long the leader holds a poll while the log does not grow. Each poll is also a heartbeat.
 const POLL_MAX: Duration = Duration::from_secs(1);
+/// A longer poll may span a pause of this process, in which it has missed a restart of the leader.
+const UNINTERRUPTED_MAX: Duration = POLL_MAX.saturating_add(RETRY.saturating_mul(2));
 /// An observer looks for another leader after this long without a response.
 pub(super) const RESPONSE_MAX: Duration = Duration::from_secs(3);
 /// The time in which the leader's Raft must respond. With [`POLL_MAX`], it is below [`RESPONSE_MAX`].
@@ -48,9 +50,9 @@ impl GroupInner {
                 if !asked.insert(source.0) {
                     continue;
                 }
-                let mut is_compared = false;
+                let mut compared_at = None;
                 loop {
-                    match self.poll(&source, &mut sources, &mut is_compared).await {
+                    match self.poll(&source, &mut sources, &mut compared_at).await {
                         Ok(()) => {
                             (backoff, logged) = (Backoff::new(RETRY, POLL_MAX), Instant::now())
                         }
@@ -87,12 +89,13 @@ impl GroupInner {
         (members, silent)
     }
 
-    /// Fetches and applies the next entries. A redirect is added to `sources`.
+    /// Fetches and applies the next entries. A redirect is added to `sources`. `compared_at` is the last
+    /// time at which the logs were known to agree.
     async fn poll(
         &self,
         (leader, address): &NodeAddress,
         sources: &mut Vec<NodeAddress>,
-        is_compared: &mut bool,
+        compared_at: &mut Option<Instant>,
     ) -> Result<(), PollError> {
         let (last, was_listed) = (self.metrics().last_applied, self.is_listed());
         let version = env!("CARGO_PKG_VERSION").to_owned();
@@ -100,7 +103,7 @@ impl GroupInner {
         let asked_at = Instant::now();
         let answer = self.shared.ask(Some(*leader), address, request, RESPONSE_MAX).await?;
         // The entries do not name their predecessor, so the logs are compared after each interruption.
-        if !*is_compared
+        if !compared_at.is_some_and(|at| at.elapsed() < UNINTERRUPTED_MAX)
             && matches!(answer, GroupResponse::Entries { .. } | GroupResponse::Compacted { .. })
         {
             let (own, source) = (self.export(String::new()), (*leader, address.clone()));
@@ -148,8 +151,7 @@ impl GroupInner {
             let pause = PAUSE_PER_NODE * catalogue.nodes().count() as u32;
             tokio::time::sleep_until(asked_at + pause.min(POLL_MAX)).await;
         }
-        // A process that was paused can have missed a restart of the leader.
-        *is_compared = asked_at.elapsed() < POLL_MAX + RETRY * 2;
+        *compared_at = Some(Instant::now()).filter(|now| *now - asked_at < UNINTERRUPTED_MAX);
         Ok(())
     }
 
