@@ -317,6 +317,9 @@ fn lose_a_disk_while_metadata_hangs(pause_max_s: u64, before: fn(&Cluster)) {
             |name: &str| items(&nodes).any(|it| it["name"] == name && it["role"] == "leader");
         let Some(leader) = (1..3).find(|node| leads(cluster.name(*node))) else { break };
         assert!(began.elapsed() < 3 * COME_UP_MAX, "node1 wins no election: {nodes:#}");
+        // A process draws its election timeout once, and the longest of the three never wins.
+        cluster.kill(0).and_then(|()| cluster.start(0)).unwrap();
+        cluster.until_status_is_healthy(0);
         cluster.kill(leader).unwrap();
         soon("a leader", || cluster.ask(0, "node tag node1 elected").code == 0);
         let args = fault.map(Into::into);
