@@ -131,7 +131,8 @@ impl Cluster {
     }
 
     /// Like [`Self::could_claim`], for several volumes at once and for any purpose. A drive on which the
-    /// trash must give way also has to provide `further_bytes`, for the next step of the same request.
+    /// trash must give way also has to provide `further_bytes` for each of their replicas, for the next
+    /// step of the same request.
     pub(crate) async fn could_claim_all(
         &self,
         volumes: &[Volume],
@@ -143,16 +144,21 @@ impl Cluster {
         let began = Instant::now();
         loop {
             let claims = Vec::from_iter(reserved.iter().map(|it| Claims::of(it, purpose)));
-            // The task releases the claims even if the request is cancelled.
-            let Ok(states) = tokio::spawn(try_all(self.clone(), claims)).await else {
+            // The task ends the trial even if the request is cancelled.
+            let Ok(states) = tokio::spawn(try_all(self.clone(), claims, purpose)).await else {
                 return false;
             };
             let mut short = sum_by_drive(states.iter().flat_map(shortages));
-            short.iter_mut().for_each(|it| it.missing_bytes += further_bytes);
-            let fits = reserved.iter().zip(&states).all(|(it, states)| is_confirmed(it, states))
-                && (reserved.is_empty() || self.trash_covers(&short, &spared).await);
+            for it in &mut short {
+                let copies = reserved.iter().flat_map(|volume| volume.copies());
+                let here = copies.filter(|copy| copy.disk.drive() == it.drive).count();
+                it.missing_bytes += here as u64 * further_bytes;
+            }
+            let is_known =
+                reserved.iter().zip(&states).all(|(it, states)| is_confirmed(it, states));
+            let fits = is_known && (short.is_empty() || self.trash_covers(&short, &spared).await);
             // A drive may be short only until it has applied its log.
-            if fits || began.elapsed() >= SHORT_MAX {
+            if fits || began.elapsed() >= if is_known { SHORT_MAX } else { ANSWER_MAX } {
                 return fits;
             }
             sleep(POLL_INTERVAL).await;
@@ -255,8 +261,12 @@ impl Cluster {
     }
 }
 
-/// Makes all claims, and releases them. Returns the state of each while the others were held.
-async fn try_all(cluster: Cluster, all: Vec<Claims>) -> Vec<BTreeMap<DriveId, ClaimState>> {
+/// Makes all claims on trial. Returns the state of each while the others were held.
+async fn try_all(
+    cluster: Cluster,
+    all: Vec<Claims>,
+    purpose: ClaimPurpose,
+) -> Vec<BTreeMap<DriveId, ClaimState>> {
     for claims in all.iter().skip(1) {
         claims.send(&cluster, ReservedQuery::Claim).await;
     }
@@ -264,7 +274,11 @@ async fn try_all(cluster: Cluster, all: Vec<Claims>) -> Vec<BTreeMap<DriveId, Cl
     for claims in &all {
         states.push(claims.send(&cluster, ReservedQuery::Claim).await);
     }
-    for claims in all {
+    // All snapshots of a volume share one claim, so a release could take it from another request. The
+    // caller's own snapshot needs it next.
+    let is_kept =
+        purpose == ClaimPurpose::Snapshot && states.iter().all(|it| shortages(it).is_empty());
+    for claims in all.into_iter().filter(|_| !is_kept) {
         claims.release(&cluster).await;
     }
     states

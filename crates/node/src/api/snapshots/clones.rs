@@ -58,10 +58,13 @@ async fn create_new(
     };
     let source_bytes = snapshot.as_ref().map_or(volume.size_bytes, |it| it.size_bytes);
     let (mut wanted, rules) = build_spec(&context.cluster, name, create, &volume, source_bytes)?;
-    if snapshot.is_none() && create.reserve {
-        require_room(&context.cluster, &volume, wanted.size_bytes).await?;
-    }
+    let claims_twice = snapshot.is_none()
+        && create.reserve
+        && context.cluster.catalogue().trash().next().is_some();
     if create.stripes.is_some_and(|count| count != volume.id.stripe_count()) {
+        if claims_twice {
+            require_room(&context.cluster, &volume, wanted.size_bytes).await?;
+        }
         let create = CreateVolume {
             size_bytes: wanted.size_bytes,
             logical_block_bytes: Some(wanted.logical_block_bytes),
@@ -81,17 +84,20 @@ async fn create_new(
     }
     let group = crate::api::provisioning::group(create.spread_group.as_deref())?;
     let settings = crate::api::provisioning::initial(&context.cluster, create).await?;
+    // The trash may give way to the snapshot and to the clone's replicas, so a refusal must come first.
+    let catalogue = context.cluster.catalogue();
+    if catalogue.trash().next().is_some() {
+        let fits = catalogue.check_overcommit_of_clone(&volume, &wanted);
+        fits.map_err(|rejected| errors::refused(&context.cluster, rejected.into()))?;
+        // A clone with fewer replicas avoids the drives that are short.
+        if claims_twice && wanted.replicas >= volume.replicas {
+            require_room(&context.cluster, &volume, wanted.size_bytes).await?;
+        }
+    }
+    drop(catalogue);
     let snapshot = match snapshot {
         Some(snapshot) => snapshot,
-        None => {
-            // The trash may give way to the snapshot, so a refusal must come first.
-            let catalogue = context.cluster.catalogue();
-            if catalogue.trash().next().is_some() {
-                let fits = catalogue.check_overcommit_of_clone(&volume, &wanted);
-                fits.map_err(|rejected| errors::refused(&context.cluster, rejected.into()))?;
-            }
-            take_snapshot(&context.cluster, &volume, &SnapshotLabel::default()).await?
-        }
+        None => take_snapshot(&context.cluster, &volume, &SnapshotLabel::default()).await?,
     };
     let near =
         create.near.as_deref().and_then(|near| errors::node(&context.cluster, Some(near)).ok());
@@ -137,9 +143,8 @@ async fn require_room(
     size_bytes: u64,
 ) -> Result<(), ErrorBody> {
     let purpose = holdfast_replica::ClaimPurpose::Snapshot;
-    if cluster.catalogue().trash().next().is_none()
-        || Box::pin(cluster.could_claim_all(std::slice::from_ref(source), purpose, size_bytes))
-            .await
+    let stripe_bytes = size_bytes.div_ceil(source.id.stripe_count().into());
+    if Box::pin(cluster.could_claim_all(std::slice::from_ref(source), purpose, stripe_bytes)).await
     {
         return Ok(());
     }

@@ -9,6 +9,7 @@ use crate::{
     cluster::{Cluster, SnapshotCallError},
     peer::NodeReport,
 };
+use holdfast_api::types::ReplicaState;
 use holdfast_engine::runtime::{PAUSE_MS_MAX, SnapshotAction, SnapshotError};
 use holdfast_meta::{
     Catalogue, ProposeError, Rejected, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart,
@@ -189,7 +190,9 @@ fn engine_obstacle(
     };
     let needed =
         usize::from(catalogue.minimum_in_force(stripe)).max(stripe.set.members.len() / 2 + 1);
-    let in_sync = engine.members.iter().filter(|it| it.state.is_current()).count();
+    // A slow member still commits.
+    let states = engine.members.iter().map(|it| &it.state);
+    let in_sync = states.filter(|it| it.is_current() || **it == ReplicaState::Slow).count();
     (in_sync < needed).then(|| format!("has {in_sync} replicas in sync, and needs {needed}"))
 }
 
