@@ -37,7 +37,6 @@ pub(crate) async fn propose(
     let node = errors::node(cluster, attach.node.as_deref())?;
     let engine = restricted::engine_node(cluster, volume, node).await?;
     check_engine_limit(&cluster.catalogue(), volume, engine)?;
-    Box::pin(super::moves::check_takeover(cluster, volume, (node, engine))).await?;
     let read_only = attach.read_only;
     // Below level 2, attachments have no numbers, and commands have no preconditions.
     let has_conditions = !Expect { if_id: None, ..expect.clone() }.is_empty();
@@ -49,7 +48,16 @@ pub(crate) async fn propose(
         false => Access::Unnumbered { read_only },
     };
     let change = Command::Attach { volume: volume.id, node, access };
+    if !is_repetition(&cluster.catalogue(), volume, &change) {
+        Box::pin(super::moves::check_takeover(cluster, volume, (node, engine))).await?;
+    }
     Ok((node, changed(cluster, volume, expect, change).await?))
+}
+
+/// Whether `attach` would leave the volume as it is, so that no node has to learn of it.
+fn is_repetition(catalogue: &Catalogue, volume: &Volume, attach: &Command) -> bool {
+    let mut after = catalogue.clone();
+    after.apply(attach).is_ok() && after.volume(volume.id) == Some(volume)
 }
 
 /// Refuses an engine that the node's shard would refuse, which the caller would otherwise learn only

@@ -131,18 +131,12 @@ pub(super) async fn check_takeover(
 ) -> Result<(), ErrorBody> {
     let Some(from) = volume.attached.map(|it| it.node) else { return Ok(()) };
     let checks = async {
-        let is_new_user = match user == engine {
-            true => volume.has_remote_clients(),
-            false => !volume.restricted_users.contains(&user),
-        };
-        if is_new_user && user != engine {
+        if user != engine && !volume.restricted_users.contains(&user) {
             require_present(cluster, user).await?;
         }
         if from != engine {
             require_answer(cluster, engine).await?;
             require_quorum(cluster, volume, engine).await?;
-        } else if !is_new_user {
-            return Ok(());
         }
         let change = format!("the attachment of volume {}", volume.name);
         Box::pin(require_working_stores(cluster, vec![engine], change)).await
@@ -159,13 +153,16 @@ pub(super) async fn check_takeover(
 
 /// Nobody can query a restricted node, so the leader says when it has last heard from it.
 async fn require_present(cluster: &Cluster, restricted: NodeId) -> Result<(), ErrorBody> {
-    let presence = cluster.meta.presence(REPORT_MAX).await;
-    if presence.get(&restricted).is_none_or(|it| it.silent_ms < DOWN_AFTER_MS) {
-        return Ok(());
+    let deadline = super::volumes::PollDeadline::of(RESTART_MAX);
+    let is_down = |it: &holdfast_meta::Presence| it.silent_ms >= DOWN_AFTER_MS;
+    while cluster.meta.presence(REPORT_MAX).await.get(&restricted).is_some_and(is_down) {
+        if !deadline.wait_for_next_poll().await {
+            let node = name_of(cluster, restricted);
+            let message = format!("node {node} is down, or cannot reach the cluster");
+            return Err(ErrorBody::new(ErrorCode::Unavailable, message, VOLUME_STAYS));
+        }
     }
-    let message =
-        format!("node {} is down, or cannot reach the cluster", name_of(cluster, restricted));
-    Err(ErrorBody::new(ErrorCode::Unavailable, message, VOLUME_STAYS))
+    Ok(())
 }
 
 async fn require_answer(cluster: &Cluster, engine: NodeId) -> Result<(), ErrorBody> {

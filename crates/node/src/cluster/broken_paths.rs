@@ -51,6 +51,7 @@ impl BrokenPaths {
 /// What some nodes have said about their metadata stores and their paths.
 pub(crate) struct EngineHosts {
     vitals: BTreeMap<NodeId, Vitals>,
+    faults: BTreeMap<NodeId, String>,
     paths: BrokenPaths,
 }
 
@@ -68,6 +69,7 @@ impl EngineHosts {
     pub(crate) fn fitness(&self, catalogue: &Catalogue, volume: VolumeId, node: NodeId) -> Fitness {
         match self.vitals.get(&node) {
             _ if self.paths.cut_off(catalogue, (volume, node), |_| true) => Fitness::Unfit,
+            _ if self.faults.contains_key(&node) => Fitness::Unfit,
             Some(vitals) if vitals.is_store_hung() => Fitness::Unfit,
             Some(_) => Fitness::Fit,
             None => Fitness::Unknown,
@@ -88,8 +90,9 @@ impl Cluster {
 
     /// Asks `nodes` once for all that decides whether they can start an engine.
     pub(crate) async fn engine_hosts(&self, nodes: Vec<NodeId>) -> EngineHosts {
-        let (vitals, paths) = tokio::join!(self.vitals(nodes.clone()), self.broken_paths(nodes));
-        EngineHosts { vitals, paths }
+        let (vitals, faults) = (self.vitals(nodes.clone()), self.metadata_faults(nodes.clone()));
+        let (vitals, faults, paths) = tokio::join!(vitals, faults, self.broken_paths(nodes));
+        EngineHosts { vitals, faults, paths }
     }
 
     /// Probes the paths to `nodes` now, and returns the nodes that do not answer.
