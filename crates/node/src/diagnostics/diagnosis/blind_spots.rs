@@ -17,12 +17,17 @@ const WAITS_UNKNOWN: &str = "a partitioned node has not said whether its clients
 /// Why the health of `volume` is unknown, if it is.
 pub(super) fn reason(report: &Report<'_>, volume: &StripeEvidence) -> Option<&'static str> {
     let evidence = report.evidence;
-    // A serving engine and a waiting client are current evidence on any node.
+    // A waiting client is current evidence on any node, and so is another node's serving engine.
     let is_served = volume.engine.is_some() && volume.not_serving.is_none();
     if evidence.long_waits.contains_key(&volume.id) {
         return None;
     }
-    if is_served {
+    // An engine that follows no catalogue may serve an attachment that the others have ended.
+    let is_own = volume.engine == Some(evidence.me);
+    if is_served && is_own && evidence.has_store_failed {
+        return Some(STORE_FAILED);
+    }
+    if is_served && !(is_own && evidence.is_store_hung) {
         let mut serving = volume.engine.iter().chain(&volume.relays);
         let hides_waits = |node: &NodeId| {
             evidence.unknown_waits.contains(node)

@@ -204,8 +204,10 @@ fn a_node_with_a_failed_store_does_not_judge_an_attachment_that_may_have_changed
 }
 
 #[test]
-fn a_node_with_a_hung_store_judges_only_volumes_whose_engine_answers() {
-    let mut evidence = Evidence { is_store_hung: true, ..unprobed() };
+fn a_node_with_a_hung_store_judges_only_volumes_that_another_node_serves() {
+    let mut evidence = Evidence { is_store_hung: true, me: node(1), ..unprobed() };
+    assert_eq!(Conditions::of(&evidence).state(DB), HealthState::Unknown);
+    evidence.me = node(2);
     assert_eq!(Conditions::of(&evidence).state(DB), Healthy);
     assert!(Conditions::of(&evidence).blind_spot.is_some());
     evidence.volumes[0].engine = None;
