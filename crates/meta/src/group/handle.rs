@@ -260,6 +260,9 @@ impl GroupInner {
         if !self.leads() {
             return GroupResponse::NotLeader(self.leader());
         }
+        if self.is_handing_over.load(std::sync::atomic::Ordering::SeqCst) {
+            return GroupResponse::NotLeader(None);
+        }
         match tokio::time::timeout(within, self.raft.client_write(proposal)).await {
             Ok(Ok(done)) => {
                 GroupResponse::Proposed { index: done.log_id.index, applied: done.data }

@@ -59,6 +59,8 @@ pub(crate) struct GroupInner {
     pub(crate) lower_leader: watch::Sender<Option<(crate::raft::Vote, bool)>>,
     pub(crate) levels: LevelState,
     pub(crate) abstentions: Mutex<BTreeSet<Abstention>>,
+    /// The leader takes no proposals, because it is transferring its leadership.
+    pub(crate) is_handing_over: std::sync::atomic::AtomicBool,
     /// The term in which this node was first seen to lead without an answer from a quorum, and when.
     unanswered_since: Mutex<Option<(u64, Instant)>>,
     /// True from shutdown on.
@@ -166,6 +168,7 @@ impl GroupInner {
             lower_leader: watch::Sender::new(None),
             levels: LevelState::default(),
             abstentions: Mutex::default(),
+            is_handing_over: false.into(),
             unanswered_since: Mutex::default(),
             stop: watch::Sender::new(false),
         };

@@ -4,7 +4,7 @@ use super::elections::Abstention;
 use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse};
 use holdfast_types::NodeId;
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::timeout;
 
 /// The longest wait for the successor. With three voters it takes a round trip, because leader and
@@ -20,7 +20,26 @@ impl GroupInner {
             return;
         }
         let Some((next, address)) = self.successor() else { return };
-        let asked = self.shared.ask(Some(next), &address, GroupRequest::Succeed, RESIGN_MAX).await;
+        // A successor that lacks the last entry would get no vote.
+        self.is_handing_over.store(true, Ordering::SeqCst);
+        let _ = timeout(RESIGN_MAX, self.await_whole_log(next)).await;
+        self.hand_over(next, &address).await;
+        self.is_handing_over.store(false, Ordering::SeqCst);
+    }
+
+    async fn await_whole_log(&self, next: NodeId) {
+        // Raft takes the proposals that are already queued before it answers this.
+        let _ = self.raft.get_read_log_id().await;
+        let mut metrics = self.raft.metrics();
+        let has_all = metrics.wait_for(|now| {
+            let own = now.replication.iter().flatten().find(|(id, _)| id.0 == next);
+            own.is_none_or(|(_, matched)| matched.map(|at| at.index) >= now.last_log_index)
+        });
+        let _ = has_all.await;
+    }
+
+    async fn hand_over(&self, next: NodeId, address: &str) {
+        let asked = self.shared.ask(Some(next), address, GroupRequest::Succeed, RESIGN_MAX).await;
         if !matches!(asked, Ok(GroupResponse::Succeeds)) {
             return tracing::debug!(?asked, "the successor did not accept the leadership transfer");
         }
