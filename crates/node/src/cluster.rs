@@ -18,6 +18,8 @@ mod reports;
 pub(crate) mod restricted_processes;
 mod rollback;
 mod room;
+#[allow(dead_code, unused_imports)]
+pub(crate) mod runner;
 mod snapshot_changes;
 mod snapshot_queries;
 mod start;
@@ -62,6 +64,7 @@ pub(crate) struct Cluster {
     /// This node's entry in the catalogue.
     pub(crate) me: Arc<NodeSpec>,
     pub(crate) meta: MetaGroup,
+    pub(crate) leadership: runner::Leadership,
     pub(crate) shard: ShardHandle,
     pub(crate) clock: Arc<clocks::ClusterClock>,
     pub(crate) events: EventLog,
@@ -90,6 +93,7 @@ impl Cluster {
         events: EventLog,
     ) -> Self {
         Self {
+            leadership: runner::Leadership::follow(&meta, me.id),
             me: Arc::new(me),
             meta,
             shard,

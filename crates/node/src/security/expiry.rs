@@ -1,6 +1,12 @@
 //! Warns of tokens and client certificates that are about to expire, or have just expired.
 
-use crate::{clock::format_time, cluster::Cluster};
+use crate::{
+    clock::format_time,
+    cluster::{
+        Cluster,
+        runner::{Controller, Next, Schedule},
+    },
+};
 use holdfast_trust::{Grant, Grants, Right};
 use std::{collections::BTreeSet, time::Duration};
 
@@ -50,22 +56,33 @@ fn warning(name: &str, grant: &Grant, now_s: u64) -> Option<String> {
     ))
 }
 
-/// Records each warning as an event, on the metadata leader. Runs until it is dropped.
-pub(crate) async fn announce(cluster: Cluster) {
-    // A restart does not repeat the warnings that are still in this node's event log.
-    let mut announced: BTreeSet<_> =
-        cluster.events.since(0).into_iter().map(|it| it.what).collect();
-    loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        if cluster.meta.status().leader != Some(cluster.me.id) {
-            continue;
-        }
+/// Records each warning as an event, on the metadata leader.
+pub(crate) struct ExpiryWarnings {
+    cluster: Cluster,
+    announced: BTreeSet<String>,
+}
+
+impl ExpiryWarnings {
+    pub(crate) fn new(cluster: Cluster) -> Self {
+        // A restart does not repeat the warnings that are still in this node's event log.
+        Self { announced: cluster.events.since(0).into_iter().map(|it| it.what).collect(), cluster }
+    }
+}
+
+impl Controller for ExpiryWarnings {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(CHECK_INTERVAL).on_leader(&self.cluster.leadership)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let cluster = &self.cluster;
         let current = warnings(cluster.catalogue().grants(), cluster.clock.read().reached_s());
-        for warning in current.iter().filter(|warning| !announced.contains(*warning)) {
+        for warning in current.iter().filter(|warning| !self.announced.contains(*warning)) {
             tracing::warn!("{warning}");
             cluster.events.record(warning);
         }
-        announced = current.into_iter().collect();
+        self.announced = current.into_iter().collect();
+        Next::Idle
     }
 }
 

@@ -65,7 +65,7 @@ pub(super) fn spawn(
     tasks.spawn(cluster().follow_clocks());
     tasks.spawn(cluster().follow_progress());
     tasks.spawn(earlier_minimum::run(cluster()));
-    tasks.spawn(expiry::announce(cluster()));
+    tasks.run(expiry::ExpiryWarnings::new(cluster()));
     tasks.spawn(snapshots::abandon::run(cluster()));
     tasks.spawn(node.diagnostics.usage.clone().record(node.cluster.shard.clone()));
     tasks.spawn(backups::checks::run(node.backups.clone()));

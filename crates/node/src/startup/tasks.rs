@@ -1,6 +1,10 @@
 //! The long-running tasks of a node.
 
-use crate::{NodeError, peer::until_stopped};
+use crate::{
+    NodeError,
+    cluster::runner::{self, Controller},
+    peer::until_stopped,
+};
 use holdfast_meta::BoxFuture;
 use tokio::{sync::watch, task::JoinSet};
 
@@ -21,17 +25,21 @@ impl Tasks {
         }));
     }
 
+    pub(super) fn run(&mut self, controller: impl Controller + 'static) {
+        self.spawn_fallible(Box::pin(async { runner::run(controller).await.map_or(Ok(()), Err) }));
+    }
+
     /// Runs `task` until it ends or the node stops.
     pub(super) fn spawn_until(
         &mut self,
         stopped: &watch::Receiver<bool>,
-        task: impl Future<Output = ()> + Send + 'static,
+        task: impl Future + Send + 'static,
     ) {
         let stopped = until_stopped(stopped.clone());
         self.spawn(async {
             tokio::select! {
                 () = stopped => {}
-                () = task => {}
+                _ = task => {}
             }
         });
     }
