@@ -5,6 +5,7 @@
 
 mod arguments;
 mod encoding;
+mod lowering;
 mod released;
 
 pub use arguments::{Access, NewVolume};
@@ -368,7 +369,7 @@ pub enum Command {
         /// The volume whose labels change.
         volume: VolumeId,
         /// The new value of each key, or `None` to remove it. Other labels stay.
-        changes: std::collections::BTreeMap<String, Option<String>>,
+        changes: crate::LabelChanges,
     },
     /// Changes backup targets, backups, protection, restores or standbys.
     Backup(crate::BackupChange),
@@ -426,6 +427,14 @@ pub enum Command {
     ForgetNode {
         /// The node to remove.
         node: NodeId,
+    },
+    /// Changes any settings of a volume at once. Older levels have [a command for each](Self::lower).
+    /// The proposer has claimed the space of a new reservation.
+    ChangeSettings {
+        /// The volume whose settings change.
+        volume: VolumeId,
+        /// The settings that change.
+        patch: Box<crate::SettingsPatch>,
     },
 }
 

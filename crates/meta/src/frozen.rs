@@ -60,7 +60,7 @@ pub struct VolumeSummary {
     pub attached: Option<Attachment>,
     /// See [`Stripe::set`](crate::Stripe::set).
     pub set: ReplicaSet,
-    /// See [`Volume::replicas`].
+    /// See [`crate::VolumeSettings::replicas`].
     pub replicas: u8,
     /// See [`Stripe::min_replicas`](crate::Stripe::min_replicas).
     pub min_replicas: u8,
@@ -140,7 +140,7 @@ impl StripeRef<'_> {
             epoch: self.volume.epoch,
             attached: self.volume.attached,
             set: self.set.clone(),
-            replicas: self.volume.replicas,
+            replicas: self.volume.settings.replicas,
             min_replicas: self.min_replicas,
             phase: self.volume.phase,
         }

@@ -78,12 +78,23 @@ impl Command {
             Self::Trash(
                 TrashChange::GiveWay(_) | TrashChange::SetTerm(..) | TrashChange::Spare(..),
             ) => FeatureLevel::V9,
-            Self::CreateVolume(new)
-                if new.settings.iter().any(|it| matches!(it, InitialSetting::Spare(_))) =>
-            {
-                FeatureLevel::V9
-            }
-            Self::CreateVolume(_) => released().unwrap_or(FeatureLevel::V8),
+            Self::ChangeSettings { patch, .. } => FeatureLevel::V9.max(patch.level()),
+            Self::CreateVolume(new) => released().unwrap_or_else(|| {
+                let levels = new.settings.iter().map(|it| match it {
+                    InitialSetting::Patch(patch) => FeatureLevel::V9.max(patch.level()),
+                    InitialSetting::Spare(_) => FeatureLevel::V9,
+                    InitialSetting::DefaultMinimum
+                    | InitialSetting::Qos(_)
+                    | InitialSetting::KeepLocal
+                    | InitialSetting::Labels(_)
+                    | InitialSetting::Schedule(..)
+                    | InitialSetting::Protection(..)
+                    | InitialSetting::CrossZoneReads
+                    | InitialSetting::SpreadGroup(_)
+                    | InitialSetting::Reserve => FeatureLevel::V8,
+                });
+                levels.max().unwrap_or(FeatureLevel::V8)
+            }),
             Self::Attach { .. } | Self::Release { .. } | Self::Security(_) => {
                 released().unwrap_or(FeatureLevel::V7)
             }

@@ -45,6 +45,7 @@ pub use catalogue::{
     VolumeRole,
 };
 pub use catalogue::{Concession, GivenUp, Surrender, TrashChange, TrashEntry, TrashTerm};
+pub use catalogue::{CopyKind, LabelChanges, Labels, SettingsPatch, VolumeSettings};
 pub use catalogue::{Destruction, DiskClaim, FoundReplica, REINSTALLED_TAG};
 pub use catalogue::{Doubt, NewerReplica, ProgressChange, ProvisioningChange};
 pub use catalogue::{

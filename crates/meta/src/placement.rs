@@ -96,8 +96,9 @@ pub fn place_volume(
 /// The rules of spread groups and of locality that the volumes' replicas do not meet.
 #[must_use]
 pub fn unmet(catalogue: &Catalogue) -> Vec<(&Volume, Rule)> {
-    let has_wishes =
-        |it: &&Volume| it.is_provisioned() && (it.keep_local || it.spread_group.is_some());
+    let has_wishes = |it: &&Volume| {
+        it.is_provisioned() && (it.settings.keep_local || it.settings.spread_group.is_some())
+    };
     let volumes = Vec::from_iter(catalogue.volumes().filter(has_wishes));
     let (mut adapter, mut cluster) =
         Adapter::new(catalogue, &ObservedState::default(), FillLimits::default(), &|_| true);
@@ -169,7 +170,7 @@ fn zone(catalogue: &Catalogue, node: NodeId) -> &str {
 /// Whether the replicas of a volume are where its rules allow them.
 #[must_use]
 pub fn satisfies_rules(catalogue: &Catalogue, stripe: StripeRef<'_>) -> bool {
-    let rules = &stripe.volume.rules;
+    let rules = &stripe.volume.settings.rules;
     stripe.set.members.iter().all(|copy| {
         is_tagged(catalogue, rules, copy.disk)
             && (rules.zones == ZonePolicy::Soft
@@ -204,7 +205,7 @@ pub fn is_open(catalogue: &Catalogue, stripe: StripeRef<'_>, disk: PartRef<'_>) 
 /// they can.
 #[must_use]
 pub fn obstacle(catalogue: &Catalogue, stripe: StripeRef<'_>) -> Option<String> {
-    let rules = &stripe.volume.rules;
+    let rules = &stripe.volume.settings.rules;
     let open = |disk: PartRef<'_>| is_open(catalogue, stripe, disk);
     let request = PlacementRequest {
         replicas: stripe.wanted_replicas(),
@@ -233,8 +234,11 @@ pub fn limit_obstacle(
     let volume = stripe.volume;
     let percent = catalogue.overcommit_percent().filter(|_| volume.is_provisioned())?;
     let size_bytes = volume.replica_bytes();
-    let request =
-        PlacementRequest { replicas: stripe.wanted_replicas(), size_bytes, rules: &volume.rules };
+    let request = PlacementRequest {
+        replicas: stripe.wanted_replicas(),
+        size_bytes,
+        rules: &volume.settings.rules,
+    };
     let open = |disk: PartRef<'_>| {
         is_open(catalogue, stripe, disk)
             && !stripe.set.all().any(|it| it.node == disk.drive.node && is_down(it))
@@ -257,7 +261,7 @@ pub fn limit_obstacle(
 /// worst placed. The engine chooses among equally placed ones.
 #[must_use]
 pub fn leaving(catalogue: &Catalogue, stripe: StripeRef<'_>) -> BTreeSet<ReplicaId> {
-    let rules = &stripe.volume.rules;
+    let rules = &stripe.volume.settings.rules;
     let goes = |copy: &&ReplicaMember| catalogue.is_leaving(copy);
     let mut leaving: BTreeSet<_> = stripe.set.all().filter(goes).map(|copy| copy.replica).collect();
     loop {

@@ -73,7 +73,7 @@ impl ReplicaLabel {
             name: stripe.volume.name.clone(),
             size_bytes: stripe.volume.size_bytes,
             logical_block_bytes: stripe.volume.logical_block_bytes,
-            replicas: stripe.volume.replicas,
+            replicas: stripe.volume.settings.replicas,
             min_replicas: stripe.min_replicas,
             set: stripe.set.clone(),
             nodes: stripe.set.all().take(named).map(|copy| name(copy.node)).collect(),

@@ -97,7 +97,7 @@ impl DesiredAttachment {
             relays: catalogue.relays(volume.id).collect(),
             size_bytes: volume.size_bytes,
             qos: QosConfig {
-                qos: volume.qos,
+                qos: volume.settings.qos,
                 reports_to_peers: catalogue.feature_level() >= FeatureLevel::V5,
             },
             read_zones: read_zones(volume, volume.copies().map(|it| it.node), catalogue, me),
@@ -148,7 +148,7 @@ fn read_zones(
 ) -> ReadZones {
     let zone = |node| catalogue.node(node).map(|it| it.zone.as_str());
     let near = holders.filter(|node| zone(*node) == zone(me)).collect();
-    ReadZones { near, may_cross: volume.cross_zone_reads }
+    ReadZones { near, may_cross: volume.settings.cross_zone_reads }
 }
 
 fn access(volume: &Volume, catalogue: &Catalogue, me: NodeId) -> Option<AttachMode> {

@@ -66,9 +66,6 @@ impl Catalogue {
                 self.attach_for_maintenance(volume.first_stripe().volume(), *epoch, *node)
             }
             Command::SetSchedulingState { node, state } => self.set_scheduling_state(*node, *state),
-            Command::SetReplicas { volume, replicas, min_replicas } => {
-                self.set_replicas(*volume, *replicas, *min_replicas)
-            }
             Command::MoveEngine { volume, to } => self.move_engine(*volume, *to),
             Command::HandOver { volume, epoch, to } => self.hand_over(*volume, *epoch, *to),
             Command::Relay { volume, node, relays } => self.set_relay(*volume, *node, *relays),
@@ -87,18 +84,12 @@ impl Catalogue {
             Command::Adopt { report, member, floor } => self.adopt(report, *member, *floor),
             Command::DeclareTags { owner, tags } => self.declare_tags(*owner, tags),
             Command::ChangeTags { owner, add, remove } => self.change_tags(*owner, add, remove),
-            Command::SetPlacementRules { volume, rules } => {
-                self.set_placement_rules(*volume, rules)
-            }
             Command::MoveReplica { stripe, generation, replica, to } => {
                 self.move_replica(*stripe, *generation, *replica, *to)
             }
             Command::SetFillLimits { disk, limits } => self.set_fill_limits(*disk, *limits),
             Command::NoteFullness { disk, fullness } => self.note_fullness(*disk, *fullness),
             Command::Rebalance { volume, wanted } => self.set_rebalance(*volume, *wanted),
-            Command::KeepLocal { volume, local } => {
-                self.update(*volume, |it| it.keep_local = *local)
-            }
             Command::Security(change) => self.change_security(change),
             Command::DrainDisk { disk, draining } => self.drain_disk(*disk, *draining),
             Command::MoveWithinNode { stripe, generation, member } => {
@@ -108,24 +99,32 @@ impl Catalogue {
             Command::RaiseFeatureLevel { .. } => Ok(CommandOutcome::Done),
             Command::Snapshot(change) => self.change_snapshots(change),
             Command::Backup(change) => self.change_backups(change),
-            Command::LabelVolume { volume, changes } => self.label_volume(*volume, changes),
-            Command::SetQos { volume, qos } => {
-                qos.check().map_err(|error| Rejected::Text(error.to_string()))?;
-                self.update(*volume, |it| it.qos = *qos)
-            }
-            Command::SetReplicasWithDefaultMinimum { volume, replicas } => {
-                self.set_replicas_with_default_minimum(*volume, *replicas)
-            }
             Command::SetDefaults { two_copies } => {
                 self.cluster_mut().defaults_to_two_copies = *two_copies;
                 Ok(CommandOutcome::Done)
             }
+            Command::ChangeSettings { volume, patch } => self.change_settings(*volume, patch),
+            Command::SetReplicas { volume, replicas, min_replicas } => {
+                self.set(*volume, |it| it.counts = Some((*replicas, Some(*min_replicas))))
+            }
+            Command::SetReplicasWithDefaultMinimum { volume, replicas } => {
+                self.set(*volume, |it| it.counts = Some((*replicas, None)))
+            }
+            Command::SetPlacementRules { volume, rules } => {
+                self.set(*volume, |it| it.rules = Some(rules.clone()))
+            }
+            Command::KeepLocal { volume, local } => {
+                self.set(*volume, |it| it.keep_local = Some(*local))
+            }
+            Command::LabelVolume { volume, changes } => {
+                self.set(*volume, |it| it.labels = Some(changes.clone()))
+            }
+            Command::SetQos { volume, qos } => self.set(*volume, |it| it.qos = Some(*qos)),
             Command::SetCrossZoneReads { volume, allowed } => {
-                self.update(*volume, |it| it.cross_zone_reads = *allowed)
+                self.set(*volume, |it| it.cross_zone_reads = Some(*allowed))
             }
             Command::SetDeletionProtection { volume, enabled } => {
-                self.active(*volume)?.check_writable()?;
-                self.update(*volume, |it| it.deletion_protection = *enabled)
+                self.set(*volume, |it| it.deletion_protection = Some(*enabled))
             }
         }
     }

@@ -5,7 +5,8 @@ use super::repair_state::check_numbers;
 use crate::{
     BackupChange, Catalogue, Command, CommandOutcome, Inflow, InflowStage, NewVolume,
     PlacementRules, ProvisioningChange, Rejected, ReplicaMember, ReplicaSet, RestorePoint,
-    ScheduleKey, ScheduleSpec, Stripe, Tag, TargetName, Volume, VolumeSummary,
+    ScheduleKey, ScheduleSpec, SettingsPatch, Stripe, Tag, TargetName, Volume, VolumeSettings,
+    VolumeSummary,
 };
 use holdfast_types::{Qos, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -56,29 +57,32 @@ pub enum VolumeSource {
     Standby(TargetName, VolumeId, String),
 }
 
-/// A setting of a new volume. Variants are appended.
+/// What a new volume has beyond the defaults. Variants are appended. Only level 8 uses those for
+/// single settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InitialSetting {
-    /// See [`Volume::has_default_minimum`].
+    /// No [`VolumeSettings::min_replicas`] is set.
     DefaultMinimum,
-    /// See [`Volume::qos`].
+    /// See [`VolumeSettings::qos`].
     Qos(Qos),
-    /// See [`Volume::keep_local`].
+    /// See [`VolumeSettings::keep_local`].
     KeepLocal,
-    /// See [`Volume::labels`].
+    /// See [`VolumeSettings::labels`].
     Labels(BTreeMap<String, String>),
     /// One of [`Volume::schedules`].
     Schedule(ScheduleKey, Box<ScheduleSpec>),
     /// Continuous protection in a target, with its retention in seconds.
     Protection(TargetName, u64),
-    /// See [`Volume::cross_zone_reads`].
+    /// See [`VolumeSettings::cross_zone_reads`].
     CrossZoneReads,
-    /// See [`Volume::spread_group`].
+    /// See [`VolumeSettings::spread_group`].
     SpreadGroup(Tag),
-    /// See [`Volume::reserve`].
+    /// See [`VolumeSettings::reserve`].
     Reserve,
     /// See [`BackupState::spared`](crate::BackupState::spared).
     Spare(BTreeSet<VolumeId>),
+    /// The settings that the other fields of the creation do not hold.
+    Patch(Box<SettingsPatch>),
 }
 
 impl InitialSetting {
@@ -86,6 +90,7 @@ impl InitialSetting {
     #[must_use]
     pub fn command(self, volume: VolumeId, replicas: u8) -> Command {
         match self {
+            Self::Patch(patch) => Command::ChangeSettings { volume, patch },
             Self::DefaultMinimum => Command::SetReplicasWithDefaultMinimum { volume, replicas },
             Self::Qos(qos) => Command::SetQos { volume, qos },
             Self::CrossZoneReads => Command::SetCrossZoneReads { volume, allowed: true },
@@ -155,6 +160,31 @@ impl From<NewVolume> for Creation {
     }
 }
 
+impl Creation {
+    /// Gives the volume these settings. Its members and its source must be set already.
+    #[must_use]
+    pub fn with_settings(mut self, settings: &VolumeSettings) -> Self {
+        let (replicas, members) = (settings.replicas, self.volume.members.len());
+        let min_replicas =
+            settings.min_replicas.unwrap_or(crate::default_minimum(replicas, members));
+        (self.volume.replicas, self.volume.min_replicas) = (replicas, min_replicas);
+        self.rules.clone_from(&settings.rules);
+        self.degraded = members < replicas.into()
+            || self.source != VolumeSource::Empty
+            || self.volume.id.is_striped();
+        let held = VolumeSettings {
+            rules: self.rules.clone(),
+            ..VolumeSettings::new(replicas, Some(min_replicas))
+        };
+        let patch = SettingsPatch::between(&held, settings);
+        if patch != SettingsPatch::default() {
+            // The labels come before the schedules, which they can select.
+            self.settings.insert(0, InitialSetting::Patch(Box::new(patch)));
+        }
+        self
+    }
+}
+
 impl Catalogue {
     pub(super) fn create(&mut self, new: &Creation) -> Result<CommandOutcome, Rejected> {
         let created = match new.source {
@@ -175,10 +205,10 @@ impl Catalogue {
     pub(super) fn add_volume(&mut self, new: &Creation) -> Result<CommandOutcome, Rejected> {
         let NewVolume { id, history, replicas, min_replicas, .. } = new.volume;
         let mut volume = Volume {
-            rules: new.rules.clone(),
             wrapped_key: new.wrapped_key.clone(),
             ..VolumeSummary::from(new.volume.clone()).into()
         };
+        volume.settings.rules.clone_from(&new.rules);
         if volume.id != id || id.stripes().len() != new.further.len() + 1 {
             return Err(Rejected::Members("each stripe must have its members".to_owned()));
         }
@@ -209,7 +239,7 @@ impl Catalogue {
 
     fn check_first_sets(&self, volume: &Volume, degraded: bool) -> Result<(), Rejected> {
         let no = |cause: &str| Err(Rejected::Members(cause.to_owned()));
-        let wanted = usize::from(volume.replicas);
+        let wanted = usize::from(volume.settings.replicas);
         let fewest = if degraded { 1 } else { wanted };
         for members in volume.stripes.iter().map(|it| &it.set.members) {
             if !(fewest..=wanted).contains(&members.len()) {

@@ -52,7 +52,7 @@ impl StripeRef<'_> {
     /// The number of replicas that the stripe should have now.
     #[must_use]
     pub fn wanted_replicas(self) -> u8 {
-        let all = self.volume.replicas;
+        let all = self.volume.settings.replicas;
         self.given_up.as_ref().map_or(all, |it| it.wanted.min(all))
     }
 
@@ -67,7 +67,7 @@ impl Volume {
     #[must_use]
     pub fn regains_replicas(&self) -> bool {
         let lacks = |it: &crate::Stripe| {
-            it.given_up.is_some() && it.set.members.len() < usize::from(self.replicas)
+            it.given_up.is_some() && it.set.members.len() < usize::from(self.settings.replicas)
         };
         !self.is_in_trash() && self.stripes.iter().any(lacks)
     }

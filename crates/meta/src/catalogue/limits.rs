@@ -59,6 +59,7 @@ impl Catalogue {
                 | Command::ChangeTags { .. }
                 | Command::SetPlacementRules { .. }
                 | Command::LabelVolume { .. }
+                | Command::ChangeSettings { .. }
                 | Command::Provisioning(_)
                 | Command::Backup(
                     crate::BackupChange::CreateFrom { .. }

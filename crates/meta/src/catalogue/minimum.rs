@@ -3,9 +3,9 @@
 //! A minimum that the user has set never changes by itself. A default one follows the replica count,
 //! and rises only when the replica set can meet it, so that no write waits for a first rebuild.
 
-use super::{Catalogue, Volume, repair_state::check_numbers};
-use crate::{CommandOutcome, FeatureLevel, Rejected, Stripe, StripeRef};
-use holdfast_types::{NodeId, VolumeId};
+use super::{Catalogue, Volume};
+use crate::{FeatureLevel, Stripe, StripeRef};
+use holdfast_types::NodeId;
 
 /// The tag of a node that has seen its cluster run a release up to 0.6, for which a write needed only
 /// a majority of the volume's minimum. It is a tag because those releases must apply the command.
@@ -48,18 +48,6 @@ impl Catalogue {
             .filter(|node| node.added_tags.iter().any(|tag| tag.as_str() == MAJORITY_MINIMUM_TAG))
             .map(|node| node.id)
     }
-
-    pub(super) fn set_replicas_with_default_minimum(
-        &mut self,
-        volume: VolumeId,
-        replicas: u8,
-    ) -> Result<CommandOutcome, Rejected> {
-        check_numbers(replicas, 1)?;
-        self.update(volume, |held| {
-            (held.replicas, held.has_default_minimum) = (replicas, true);
-            held.stripes.iter_mut().for_each(|it| it.raise_default_minimum(replicas));
-        })
-    }
 }
 
 impl Stripe {
@@ -75,9 +63,9 @@ impl Volume {
     pub(super) fn settle_recovered_minimum(&mut self) {
         let chosen = self.lowest_stripe().min_replicas;
         for stripe in &mut self.stripes[1..] {
-            match self.has_default_minimum {
-                true => stripe.raise_default_minimum(self.replicas),
-                false => stripe.min_replicas = chosen,
+            match self.settings.min_replicas {
+                None => stripe.raise_default_minimum(self.settings.replicas),
+                Some(_) => stripe.min_replicas = chosen,
             }
         }
     }

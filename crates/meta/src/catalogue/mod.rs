@@ -16,7 +16,6 @@ mod drives;
 mod epochs;
 mod feature_level;
 mod giving_way;
-mod labels;
 mod limits;
 mod minimum;
 mod model;
@@ -36,6 +35,7 @@ mod routes;
 mod schedules;
 mod security;
 mod set;
+mod settings;
 mod snapshots;
 mod stripes;
 mod succession;
@@ -71,6 +71,7 @@ pub use model::{
 pub use model::{
     BackupListing, BackupState, CopiedState, InflowGuard, TargetRecord, ViewJobs, VolumeRole,
 };
+pub use model::{CopyKind, LabelChanges, Labels, SettingsPatch, VolumeSettings};
 pub use model::{TrashEntry, TrashTerm};
 pub use outdated::NewerReplica;
 pub use placement_state::{

@@ -113,7 +113,7 @@ impl Catalogue {
     /// A volume's placement rules. An unknown volume has no constraints.
     #[must_use]
     pub fn placement_rules(&self, volume: VolumeId) -> &PlacementRules {
-        self.volume(volume).map_or(&NO_RULES, |volume| &volume.rules)
+        self.volume(volume).map_or(&NO_RULES, |volume| &volume.settings.rules)
     }
 
     /// A disk's fill limits, if it overrides the configured ones.
@@ -203,15 +203,6 @@ impl Catalogue {
             *added = added.union(add).filter(|tag| !remove.contains(tag)).cloned().collect();
             check_tags(added)
         })
-    }
-
-    pub(super) fn set_placement_rules(
-        &mut self,
-        volume: VolumeId,
-        rules: &PlacementRules,
-    ) -> Result<CommandOutcome, Rejected> {
-        check_tags(&rules.tags)?;
-        self.update(volume, |held| held.rules = rules.clone())
     }
 
     pub(super) fn move_replica(

@@ -9,9 +9,9 @@ use std::{collections::BTreeMap, sync::Arc};
 /// A change of how volumes share disks. Log entries encode it by position, so variants are appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProvisioningChange {
-    /// Sets [`Volume::spread_group`].
+    /// Sets [`crate::VolumeSettings::spread_group`].
     SpreadGroup(VolumeId, Option<Tag>),
-    /// Sets [`Volume::reserve`]. The proposer has claimed the space on the volume's disks.
+    /// Sets [`crate::VolumeSettings::reserve`]. The proposer has claimed the space on the volume's disks.
     Reserve(VolumeId, bool),
     /// Sets [`Catalogue::overcommit_percent`].
     Overcommit(Option<u32>),
@@ -27,13 +27,13 @@ impl Volume {
     /// Whether its disks keep the space to fill and overwrite it.
     #[must_use]
     pub fn has_reserved_space(&self) -> bool {
-        self.reserve && self.is_provisioned()
+        self.settings.reserve && self.is_provisioned()
     }
 
     /// The spread group in which the volume counts.
     #[must_use]
     pub fn active_group(&self) -> Option<&Tag> {
-        self.spread_group.as_ref().filter(|_| self.is_provisioned())
+        self.settings.spread_group.as_ref().filter(|_| self.is_provisioned())
     }
 }
 
@@ -142,10 +142,10 @@ impl Catalogue {
     ) -> Result<CommandOutcome, Rejected> {
         match change {
             ProvisioningChange::SpreadGroup(id, name) => {
-                self.update(*id, |it| it.spread_group.clone_from(name))
+                self.set(*id, |it| it.spread_group = Some(name.clone()))
             }
             ProvisioningChange::Reserve(id, reserve) => {
-                self.update(*id, |it| it.reserve = *reserve)
+                self.set(*id, |it| it.reserve = Some(*reserve))
             }
             ProvisioningChange::Overcommit(percent) => {
                 self.cluster_mut().overcommit_percent = *percent;

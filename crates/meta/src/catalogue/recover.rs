@@ -132,7 +132,7 @@ impl Catalogue {
         };
         held.set = ReplicaSet { generation, members: vec![kept], learners };
         // The operator asks to continue from one copy. A default minimum rises again with the set.
-        if volume.has_default_minimum {
+        if volume.settings.min_replicas.is_none() {
             held.min_replicas = 1;
         }
         // The operator has decided which replica is current.

@@ -188,20 +188,6 @@ impl Catalogue {
         Ok(CommandOutcome::Node(self.known_node(node)?.spec()))
     }
 
-    pub(super) fn set_replicas(
-        &mut self,
-        volume: VolumeId,
-        replicas: u8,
-        min_replicas: u8,
-    ) -> Result<CommandOutcome, Rejected> {
-        check_numbers(replicas, min_replicas)?;
-        self.update(volume, |held| {
-            held.replicas = replicas;
-            held.stripes.iter_mut().for_each(|it| it.min_replicas = min_replicas);
-            held.has_default_minimum = false;
-        })
-    }
-
     /// The node that may run the volume's engine.
     #[must_use]
     pub fn engine_node(&self, volume: &Volume) -> Option<NodeId> {

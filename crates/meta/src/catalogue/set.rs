@@ -40,10 +40,11 @@ impl Catalogue {
             return Err(Rejected::GenerationMoved { held, expected });
         }
         held.set = changed(&held.set, volume.id, &wanted, &present, self.feature_level())?;
-        if volume.has_default_minimum {
-            held.raise_default_minimum(volume.replicas);
+        if volume.settings.min_replicas.is_none() {
+            held.raise_default_minimum(volume.settings.replicas);
         }
-        if !volume.is_in_trash() && held.set.members.len() >= usize::from(volume.replicas) {
+        if !volume.is_in_trash() && held.set.members.len() >= usize::from(volume.settings.replicas)
+        {
             held.given_up = None;
         }
         self.release_bounds(&held);

@@ -18,6 +18,7 @@ mod repair_state;
 mod reservations;
 mod retired;
 mod routes;
+pub(crate) mod settings;
 mod snapshots;
 mod unconfirmed;
 mod usage;

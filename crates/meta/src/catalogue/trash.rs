@@ -310,7 +310,7 @@ impl Catalogue {
         volume.replace_attachment(None);
         let (is_in_trash, known_name) = (version % 2 == 1, volume.name.clone());
         let was_in_trash = volume.is_in_trash();
-        volume.deletion_protection &= !is_in_trash;
+        volume.settings.deletion_protection &= !is_in_trash;
         self.volumes.put(volume);
         self.put_in_trash(id, None)?;
         // The holder of the label's name may have yet to report its own deletion.

@@ -158,7 +158,7 @@ impl Catalogue {
             volume.size_bytes = volume.size_bytes.max(replica_label.size_bytes);
             held.min_replicas = replica_label.min_replicas;
             if is_lowest {
-                volume.replicas = replica_label.replicas;
+                volume.settings.replicas = replica_label.replicas;
             }
             (unconfirmed.incarnation, unconfirmed.is_open) = (replica_label.incarnation, false);
         }
@@ -177,7 +177,7 @@ impl Catalogue {
             if is_new && held.set.members.len() < MEMBERS_MAX {
                 held.set.members.push(member(disk, report.replica));
                 if is_lowest {
-                    volume.replicas = held.set.members.len() as u8;
+                    volume.settings.replicas = held.set.members.len() as u8;
                 }
             }
             return;

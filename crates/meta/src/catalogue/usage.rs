@@ -30,7 +30,7 @@ impl Catalogue {
     /// Whether a volume should have a replica on the node that uses it.
     #[must_use]
     pub fn is_local(&self, volume: VolumeId) -> bool {
-        self.volume(volume).is_some_and(|volume| volume.keep_local)
+        self.volume(volume).is_some_and(|volume| volume.settings.keep_local)
     }
 
     /// The node that should have a local replica. There is none while several nodes use the volume.

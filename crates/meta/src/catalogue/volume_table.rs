@@ -158,7 +158,10 @@ impl VolumeTable {
     }
 
     /// Inserts or replaces a volume.
-    pub(crate) fn put(&mut self, volume: Volume) {
+    pub(crate) fn put(&mut self, mut volume: Volume) {
+        // Only the stripes store a chosen minimum, and a replica's label can correct theirs.
+        let stored = volume.lowest_stripe().min_replicas;
+        volume.settings.min_replicas = volume.settings.min_replicas.and(Some(stored));
         self.reindex(volume.id, Some(&volume));
         self.by_id.put(volume.id, volume);
     }

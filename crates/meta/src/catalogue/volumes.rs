@@ -232,7 +232,7 @@ impl Volume {
     }
     /// Checks that nothing forbids the volume's deletion.
     pub(super) fn check_unused(&self) -> Result<(), Rejected> {
-        if self.deletion_protection {
+        if self.settings.deletion_protection {
             return Err(Rejected::DeletionProtected(self.name.clone()));
         }
         if let Some(attached) = self.attached {

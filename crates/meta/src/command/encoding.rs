@@ -100,6 +100,7 @@ tags! {
     70 => CreateVolume(new),
     71 => SetCrossZoneReads { volume, allowed },
     80 => Provisioning(change),
+    81 => ChangeSettings { volume, patch },
 }
 
 tags! {

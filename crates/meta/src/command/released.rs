@@ -5,9 +5,8 @@
 
 use super::{Access, Command, NewVolume};
 use crate::{
-    BackupChange, Creation, FeatureLevel, Inflow, NewClone, NodeSpec, PlacementRules, Precondition,
-    ReplicaMember, ScheduleAction, ScheduleOptions, ScheduleSpec, SecurityChange, SnapshotChange,
-    VolumeSource, VolumeSummary,
+    Creation, FeatureLevel, Inflow, NodeSpec, PlacementRules, Precondition, ReplicaMember,
+    SecurityChange, VolumeSource, VolumeSummary,
 };
 use holdfast_trust::{Fingerprint, Grant, TrustStoreChange};
 use holdfast_types::{AttachmentNo, NodeId, VolumeId};
@@ -244,36 +243,7 @@ impl Change {
 }
 
 impl Creation {
-    /// The entry that creates the volume in a cluster at `level`. Below level 8, the settings must follow
-    /// it in the further entries.
-    #[must_use]
-    pub fn into_commands(mut self, level: FeatureLevel) -> (Command, Vec<Command>) {
-        if level >= FeatureLevel::V8 {
-            return (Command::CreateVolume(Box::new(self)), Vec::new());
-        }
-        let (id, replicas) = (self.volume.id, self.volume.replicas);
-        let settings =
-            self.settings.drain(..).map(|it| it.command(id, replicas).for_level(level)).collect();
-        let (volume, rules) = (self.volume.clone().into(), self.rules.clone());
-        let create = match (&self.source, self.source.inflow()) {
-            (&VolumeSource::Clone(snapshot), _) => {
-                Command::Snapshot(SnapshotChange::Clone(Box::new(NewClone {
-                    snapshot,
-                    volume,
-                    rules,
-                })))
-            }
-            (_, Some((inflow, source))) if self.further.is_empty() => {
-                let (volume, wrapped, inflow) =
-                    (Box::new(volume), self.wrapped_key, Box::new(inflow));
-                Command::Backup(BackupChange::CreateFrom { volume, rules, wrapped, inflow, source })
-            }
-            _ => Command::CreateVolume(Box::new(self)),
-        };
-        (create, settings)
-    }
-
-    /// The meaning of [`SnapshotChange::Clone`] and of [`BackupChange::CreateFrom`].
+    /// The meaning of [`crate::SnapshotChange::Clone`] and of [`crate::BackupChange::CreateFrom`].
     pub(crate) fn of_summary(
         volume: &VolumeSummary,
         rules: &PlacementRules,
@@ -284,37 +254,6 @@ impl Creation {
             degraded: true,
             source,
             ..NewVolume::from(volume.clone()).into()
-        }
-    }
-}
-
-impl Command {
-    /// Gives a change of a plain schedule the form that a cluster below level 6 needs.
-    #[must_use]
-    pub fn for_level(self, level: FeatureLevel) -> Self {
-        let Self::Backup(BackupChange::PutSchedule {
-            volume: Some(volume),
-            key: (action, name),
-            spec,
-        }) = self.clone()
-        else {
-            return self;
-        };
-        let is_plain = |it: &ScheduleSpec| {
-            it.options == ScheduleOptions::default()
-                && it.target.is_some() == (action == ScheduleAction::Backup)
-        };
-        match action {
-            _ if level >= FeatureLevel::V6 || !spec.as_deref().is_none_or(is_plain) => self,
-            ScheduleAction::Snapshot => {
-                let schedule = spec.map(|it| it.schedule);
-                Self::Snapshot(SnapshotChange::SetSchedule { volume, name, schedule })
-            }
-            ScheduleAction::Backup => {
-                let schedule = spec.and_then(|it| it.targeted());
-                Self::Backup(BackupChange::SetSchedule { volume, name, schedule })
-            }
-            ScheduleAction::Drill => self,
         }
     }
 }

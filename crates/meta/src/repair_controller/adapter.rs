@@ -148,7 +148,7 @@ impl<'a> Adapter<'a> {
         };
         let is_uncounted = catalogue.overcommit_percent().is_some() && !volume.is_provisioned();
         let bytes = if is_uncounted { 0 } else { volume.replica_bytes() };
-        self.settings(volume.replicas, bytes, &volume.rules, wishes)
+        self.settings(volume.settings.replicas, bytes, &volume.settings.rules, wishes)
     }
 
     /// Describes where a volume's replicas stay, without planning for it.

@@ -223,7 +223,7 @@ impl RepairFixture {
         let leaves = |copy: &ReplicaMember| self.catalogue.is_leaving(copy);
         let members = &volume.stripes[0].set.members;
         let stay = members.iter().filter(|copy| !leaves(copy)).count();
-        let wanted = usize::from(volume.replicas);
+        let wanted = usize::from(volume.settings.replicas);
         let good = members.iter().filter(|copy| !leaves(copy) && self.is_level(copy)).count();
         let away = |copy: &&ReplicaMember| {
             self.away_since.get(&copy.replica).is_some_and(|at| self.now >= at + SHRINK_TICKS)
@@ -453,7 +453,7 @@ impl RepairFixture {
 
     fn what_is_missing(&self) -> String {
         let lacks = |volume: &&Volume| {
-            volume.stripes[0].set.members.len() != usize::from(volume.replicas)
+            volume.stripes[0].set.members.len() != usize::from(volume.settings.replicas)
                 || !volume.stripes[0].set.learners.is_empty()
                 || !volume.stripes[0].set.members.iter().all(|copy| self.is_level(copy))
         };

@@ -8,7 +8,7 @@ use holdfast_meta::{Creation, InitialSetting, ProposeError};
 pub(super) async fn propose(cluster: &Cluster, new: Creation) -> Result<(), ProposeError> {
     let (id, is_reserved) = (new.volume.id, new.settings.contains(&InitialSetting::Reserve));
     let (cluster, (create, settings)) =
-        (cluster.clone(), new.into_commands(cluster.meta.feature_level()));
+        (cluster.clone(), new.lower(cluster.meta.feature_level(), false));
     let task = tokio::spawn(async move {
         let claims =
             if is_reserved { cluster.claim_for(id, &create).await? } else { Claims::default() };

@@ -25,7 +25,11 @@ pub(super) async fn search(context: &NodeContext, search: &VolumeSearch) -> Volu
     let (catalogue, text) = (context.cluster.catalogue(), search.text.to_ascii_lowercase());
     let contains = |volume: &Volume, word: &str| {
         volume.name.as_str().contains(word)
-            || volume.labels.values().any(|value| value.to_ascii_lowercase().contains(word))
+            || volume
+                .settings
+                .labels
+                .values()
+                .any(|value| value.to_ascii_lowercase().contains(word))
     };
     let words: std::collections::BTreeSet<_> = text.split_whitespace().collect();
     let matches = |it: &&Volume| it.is_listed() && words.iter().all(|word| contains(it, word));

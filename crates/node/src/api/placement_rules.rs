@@ -120,7 +120,7 @@ pub(super) async fn set_placement(
     if !sets_rules && set != SetPlacement::default() {
         return provisioning::set(cluster, &volume, expect, &set).await;
     }
-    check_placement(cluster, &volume, volume.replicas, &rules)?;
+    check_placement(cluster, &volume, volume.settings.replicas, &rules)?;
     provisioning::set(cluster, &volume, expect, &set).await?;
     if let Some(local) = set.local {
         let command = Command::KeepLocal { volume: volume.id, local };

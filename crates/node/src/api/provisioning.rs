@@ -40,12 +40,12 @@ pub(super) async fn set(
     set: &SetPlacement,
 ) -> Result<(), ErrorBody> {
     let name = group(set.spread_group.as_deref())?;
-    if let Some(reserve) = set.reserve.filter(|it| *it != volume.reserve) {
+    if let Some(reserve) = set.reserve.filter(|it| *it != volume.settings.reserve) {
         errors::require_level(cluster, FeatureLevel::V8).await?;
         let command = Command::Provisioning(ProvisioningChange::Reserve(volume.id, reserve));
         claim_and_propose(cluster, volume, expect, command).await?;
     }
-    if set.spread_group.is_some() && name != volume.spread_group {
+    if set.spread_group.is_some() && name != volume.settings.spread_group {
         let command = Command::Provisioning(ProvisioningChange::SpreadGroup(volume.id, name));
         preconditions::propose(cluster, volume, expect, command).await?;
     }

@@ -39,12 +39,13 @@ pub(super) async fn set(
     set: SetQos,
 ) -> Result<(), ErrorBody> {
     let volume = preconditions::volume(cluster, name, expect).await?;
-    let qos = changed(volume.qos, set);
-    let cross_zone_reads = set.cross_zone_reads.filter(|it| *it != volume.cross_zone_reads);
+    let qos = changed(volume.settings.qos, set);
+    let cross_zone_reads =
+        set.cross_zone_reads.filter(|it| *it != volume.settings.cross_zone_reads);
     if cross_zone_reads.is_some() {
         errors::require_level(cluster, FeatureLevel::V8).await?;
     }
-    if qos != volume.qos {
+    if qos != volume.settings.qos {
         let command = Command::SetQos { volume: volume.id, qos };
         preconditions::propose(cluster, &volume, expect, command).await?;
     }

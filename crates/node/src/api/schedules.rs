@@ -245,14 +245,18 @@ fn idle_notice(catalogue: &Catalogue, key: &ScheduleKey, spec: &ScheduleSpec) ->
     let (name, labels) = (&key.1, selector::show(&spec.options.selector));
     let is_missed = |volume: &Volume| {
         let has_trimmed = |(key, value): (&String, &String)| {
-            volume.labels.iter().any(|it| trim(it.0) == trim(key) && trim(it.1) == trim(value))
+            volume
+                .settings
+                .labels
+                .iter()
+                .any(|it| trim(it.0) == trim(key) && trim(it.1) == trim(value))
         };
         spec.options.selector.iter().all(has_trimmed)
             && spec
                 .options
                 .selector
                 .iter()
-                .any(|(key, value)| volume.labels.get(key) != Some(value))
+                .any(|(key, value)| volume.settings.labels.get(key) != Some(value))
             && volume.phase == LifecyclePhase::Active
             && volume.schedule(key).is_none()
     };
@@ -265,7 +269,12 @@ fn idle_notice(catalogue: &Catalogue, key: &ScheduleKey, spec: &ScheduleSpec) ->
     }
     let mut cause = "none has";
     for volume in catalogue.volumes() {
-        if spec.options.selector.iter().all(|(key, value)| volume.labels.get(key) == Some(value)) {
+        if spec
+            .options
+            .selector
+            .iter()
+            .all(|(key, value)| volume.settings.labels.get(key) == Some(value))
+        {
             match volume.schedule(key) {
                 Some(held) if !held.options.selector.is_empty() => return None,
                 Some(_) => cause = "a schedule of the same name overrides it on each that has",

@@ -148,7 +148,7 @@ async fn list(context: &NodeContext) -> Vec<DeletedVolume> {
             deleted_ms: term.map(|it| it.since_s.saturating_mul(1000)),
             expires_ms: term.map(|it| it.since_s.saturating_add(it.keep_s).saturating_mul(1000)),
             snapshots: catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count() as u32,
-            labels: volume.labels.clone(),
+            labels: volume.settings.labels.clone(),
             replicas: volume.stripes.iter().map(|it| it.set.members.len() as u8).min(),
             stay: volume.stay_in_trash(),
         })
@@ -226,7 +226,7 @@ async fn pin_and_undelete(
     let propose = async |command| {
         cluster.propose(command).await.map_err(|error| errors::refused(&cluster, error))
     };
-    let must_pin = volume.reserve && cluster.meta.feature_level() >= FeatureLevel::V9;
+    let must_pin = volume.settings.reserve && cluster.meta.feature_level() >= FeatureLevel::V9;
     let term = volume.trash_term().filter(|_| must_pin);
     if term.is_some() {
         propose(Command::Trash(TrashChange::SetTerm(volume.id, None))).await?;
@@ -247,7 +247,7 @@ async fn pin_and_undelete(
 fn missing_replicas(volume: &Volume, name: &VolumeName) -> Option<String> {
     let reduced = volume.stripes().filter(|it| it.given_up.is_some());
     let left = reduced.map(|it| it.set.members.len()).min()?;
-    let (wanted, minimum) = (volume.replicas, volume.min_replicas());
+    let (wanted, minimum) = (volume.settings.replicas, volume.min_replicas());
     let rebuilt = format!(
         "it has kept {left} of {wanted} replicas, and the others are rebuilt when disks have space"
     );

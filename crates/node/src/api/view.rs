@@ -340,7 +340,7 @@ impl ClusterView {
             attachment: self.catalogue.attachment_no(volume.id).get(),
             epoch: volume.epoch.get(),
             generation: sum.generation,
-            replicas_wanted: volume.replicas,
+            replicas_wanted: volume.settings.replicas,
             min_replicas: volume.min_replicas(),
             commit_lsn: sum.commit_lsn,
             applied_lsn: sum.applied_lsn,
@@ -358,9 +358,9 @@ impl ClusterView {
             origin: volume.cloned_from().map(snapshots::status::origin),
             snapshots: self.catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count()
                 as u32,
-            labels: volume.labels.clone(),
+            labels: volume.settings.labels.clone(),
             qos: super::qos::to_api(volume),
-            deletion_protection: volume.deletion_protection,
+            deletion_protection: volume.settings.deletion_protection,
             stay: volume.stay_in_trash(),
         }
     }
@@ -374,8 +374,8 @@ impl ClusterView {
                 ZonePolicy::Hard => ZoneRule::Hard,
             },
             local: self.catalogue.is_local(volume.id),
-            spread_group: volume.spread_group.as_ref().map(ToString::to_string),
-            reserve: volume.reserve,
+            spread_group: volume.settings.spread_group.as_ref().map(ToString::to_string),
+            reserve: volume.settings.reserve,
             problem: volume.stripes().find_map(|stripe| {
                 placement::obstacle(&self.catalogue, stripe).or_else(|| {
                     placement::limit_obstacle(&self.catalogue, stripe, &|copy| {

@@ -138,7 +138,7 @@ async fn try_create(
 /// its two commands. Such a volume has never been attached.
 fn unfinished_count(held: &Volume, create: &CreateVolume) -> Option<u8> {
     let may_be_unfinished = create.allow_degraded && held.epoch == Epoch::ZERO;
-    create.replicas.filter(|wanted| may_be_unfinished && held.replicas < *wanted)
+    create.replicas.filter(|wanted| may_be_unfinished && held.settings.replicas < *wanted)
 }
 
 /// Fails unless the existing volume was restored from `source`. `None` requires a volume that was
@@ -167,10 +167,10 @@ pub(super) fn check_same(
         format!("has blocks of {} bytes", held.logical_block_bytes)
     } else if create.stripes.is_some_and(|count| count != held.id.stripe_count()) {
         "has another number of stripes".to_owned()
-    } else if create.replicas.is_some_and(|replicas| replicas != held.replicas)
+    } else if create.replicas.is_some_and(|replicas| replicas != held.settings.replicas)
         && unfinished_count(held, create).is_none()
     {
-        format!("has {} replicas", held.replicas)
+        format!("has {} replicas", held.settings.replicas)
     } else if create.min_replicas.is_some_and(|least| {
         least < held.min_replicas() || least > held.min_replicas() && !create.allow_degraded
     }) {
@@ -179,10 +179,10 @@ pub(super) fn check_same(
         if create.encrypted { "is not encrypted" } else { "is encrypted" }.to_owned()
     } else if rules != catalogue.placement_rules(held.id) {
         "has different placement rules".to_owned()
-    } else if create.reserve && !held.reserve {
+    } else if create.reserve && !held.settings.reserve {
         "has no reserved space".to_owned()
     } else if create.spread_group.is_some()
-        && provisioning::group(create.spread_group.as_deref())? != held.spread_group
+        && provisioning::group(create.spread_group.as_deref())? != held.settings.spread_group
     {
         "has a different spread group".to_owned()
     } else {
@@ -222,12 +222,12 @@ pub(crate) async fn set_replicas(
 ) -> Result<(), ErrorBody> {
     let volume = preconditions::volume(cluster, name, expect).await?;
     let replicas = set.replicas;
-    if replicas > volume.replicas {
+    if replicas > volume.settings.replicas {
         let rules = cluster.catalogue().placement_rules(volume.id).clone();
         placement_rules::check_placement(cluster, &volume, replicas, &rules)?;
     }
     let command = match set.min_replicas {
-        None if volume.has_default_minimum => {
+        None if volume.settings.min_replicas.is_none() => {
             Command::SetReplicasWithDefaultMinimum { volume: volume.id, replicas }
         }
         given => {
@@ -246,7 +246,7 @@ pub(super) async fn set_deletion_protection(
     enabled: bool,
 ) -> Result<(), ErrorBody> {
     let volume = preconditions::volume(cluster, name, expect).await?;
-    if volume.deletion_protection != enabled {
+    if volume.settings.deletion_protection != enabled {
         let command = Command::SetDeletionProtection { volume: volume.id, enabled };
         preconditions::propose(cluster, &volume, expect, command).await?;
     }
@@ -270,7 +270,7 @@ pub(super) async fn resize(
     check_size(resize.size_bytes)?;
     let volume = preconditions::volume(cluster, name, expect).await?;
     let command = Command::Resize { volume: volume.id, size_bytes: resize.size_bytes };
-    match volume.reserve {
+    match volume.settings.reserve {
         true => provisioning::claim_and_propose(cluster, &volume, expect, command).await?,
         false => drop(preconditions::propose(cluster, &volume, expect, command).await?),
     }

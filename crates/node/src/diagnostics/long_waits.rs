@@ -30,7 +30,7 @@ pub(super) async fn local(cluster: &Cluster) -> Result<Vec<(StripeId, u64)>, Sha
     let mut at_relays = cluster.shard.gather(|_| relay::long_waits(LONG_WAIT)).await?;
     let catalogue = cluster.catalogue();
     at_relays.retain(|(id, waited, cut_off)| {
-        let qos = catalogue.volume(id.volume()).map(|volume| volume.qos);
+        let qos = catalogue.volume(id.volume()).map(|volume| volume.settings.qos);
         let has_limits = qos.is_some_and(|qos| qos.max_iops > 0 || qos.max_bytes_per_s > 0);
         !has_limits || *cut_off >= LONG_WAIT || *waited >= LONG_WAIT_UNDER_LIMITS
     });

@@ -32,7 +32,7 @@ pub(super) fn samples(shard: &SummedStatus, catalogue: &Catalogue) -> Vec<Sample
         copy.state == MemberState::Streaming && copy.lag == Some(0) && copy.queued_bytes == 0
     };
     let sample = |engine: &VolumeStatus<VolumeId>| {
-        let wanted = catalogue.volume(engine.volume).map_or(0, |volume| volume.replicas);
+        let wanted = catalogue.volume(engine.volume).map_or(0, |volume| volume.settings.replicas);
         let done = engine.counters;
         Sample {
             volume: engine.volume,

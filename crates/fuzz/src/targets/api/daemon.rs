@@ -245,9 +245,9 @@ fn shown(volume: &Volume) -> VolumeStatus {
         }),
         epoch: volume.epoch.get(),
         generation: volume.stripes[0].set.generation.get(),
-        replicas_wanted: volume.replicas,
+        replicas_wanted: volume.settings.replicas,
         min_replicas: volume.stripes[0].min_replicas,
-        labels: volume.labels.clone(),
+        labels: volume.settings.labels.clone(),
         ..VolumeStatus::default()
     }
 }

@@ -283,7 +283,8 @@ impl World {
     }
 
     /// Takes one step of repair and commits a write, if the volume has a quorum.
-    fn serve(&mut self, Volume { epoch, replicas, mut stripes, .. }: Volume) {
+    fn serve(&mut self, Volume { epoch, settings, mut stripes, .. }: Volume) {
+        let replicas = settings.replicas;
         let holdfast_meta::Stripe { id: volume, set, unconfirmed, .. } = stripes.remove(0);
         if unconfirmed.is_some() || 2 * self.voters(volume.volume()).len() <= set.members.len() {
             return;
@@ -333,7 +334,7 @@ impl World {
             });
             api::VolumeStatus {
                 replicas: replicas.collect(),
-                ..fixtures::volume("v", "", volume.replicas, 1)
+                ..fixtures::volume("v", "", volume.settings.replicas, 1)
             }
         });
         let removed = self.catalogue.removals().map(|(id, how)| (id.to_string(), how)).collect();

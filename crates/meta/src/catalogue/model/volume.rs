@@ -1,12 +1,12 @@
 //! Volumes and their replica sets.
 
-use super::{BackupState, ViewJobs, VolumeRole};
+use super::{BackupState, ViewJobs, VolumeRole, VolumeSettings};
 use crate::{
-    AttachmentGeneration, CloneOrigin, PlacementRules, Schedules, Stripe, VolumeName,
-    VolumeReservations, VolumeSummary,
+    AttachmentGeneration, CloneOrigin, Schedules, Stripe, VolumeName, VolumeReservations,
+    VolumeSummary,
 };
 use holdfast_types::{
-    AttachmentNo, DiskId, Epoch, Generation, NodeId, Qos, ReplicaId, SnapshotId, VolumeId,
+    AttachmentNo, DiskId, Epoch, Generation, NodeId, ReplicaId, SnapshotId, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,11 +29,8 @@ pub struct Volume {
     /// The stripes, in order, and at least one. An adoption adds them one by one, and those of a
     /// deleted volume disappear with their last replicas.
     pub stripes: Vec<Stripe>,
-    /// The desired number of replicas.
-    pub replicas: u8,
-    /// Whether the minimum follows the [default](crate::default_minimum), because the user has
-    /// not set it.
-    pub has_default_minimum: bool,
+    /// What the user has chosen.
+    pub settings: VolumeSettings,
     /// Whether the volume is active or being deleted.
     pub phase: LifecyclePhase,
     /// The node that runs an engine to repair the volume while it is detached.
@@ -44,16 +41,12 @@ pub struct Volume {
     pub engine_move: Option<NodeId>,
     /// The persistent reservations, once an initiator has changed them.
     pub reservations: Option<VolumeReservations>,
-    /// The constraints on the disks that hold the replicas.
-    pub rules: PlacementRules,
     /// The current or, if the volume is detached, the latest numbered attachment.
     pub attachment_generation: Option<AttachmentGeneration>,
     /// The nodes that share the volume, with their attachment numbers. Empty unless it is shared.
     pub shared_attachments: BTreeMap<NodeId, AttachmentNo>,
     /// The restricted nodes among those that hold or share the attachment.
     pub restricted_users: BTreeSet<NodeId>,
-    /// Whether the volume keeps a replica on the node that uses it.
-    pub keep_local: bool,
     /// The wrapped key of an encrypted volume, until the volume is deleted.
     pub wrapped_key: Option<String>,
     /// The nodes that refuse their clients' writes while others hold the attachment. Each of them
@@ -75,22 +68,10 @@ pub struct Volume {
     pub snapshots_unchecked: bool,
     /// The schedules of snapshots, backups and restore drills.
     pub schedules: Schedules,
-    /// Descriptive labels, such as the Kubernetes claim. They do not affect the volume.
-    pub labels: BTreeMap<String, String>,
     /// The volume's relation to backup targets.
     pub backups: BackupState,
     /// The jobs that read this volume. Only a snapshot view gets any.
     pub jobs: ViewJobs,
-    /// The volume's QoS limits and weight.
-    pub qos: Qos,
-    /// Whether reads may overflow from a busy replica to one in another zone.
-    pub cross_zone_reads: bool,
-    /// The group whose members avoid each other's nodes and zones. Its name has the form of a tag.
-    pub spread_group: Option<crate::Tag>,
-    /// Whether the user has asked for reserved space. See [`Self::has_reserved_space`].
-    pub reserve: bool,
-    /// Whether the catalogue rejects the volume's deletion.
-    pub deletion_protection: bool,
     /// Rises whenever the volume enters or leaves the trash, or gets a new term, and is odd while
     /// it is there. It identifies a stay in the trash, and orders replica labels.
     pub trash_version: u32,
@@ -120,18 +101,15 @@ impl From<VolumeSummary> for Volume {
                 summary.set,
                 summary.min_replicas,
             )],
-            replicas: summary.replicas,
-            has_default_minimum: false,
+            settings: VolumeSettings::new(summary.replicas, Some(summary.min_replicas)),
             phase: summary.phase,
             maintenance_node: None,
             relays: BTreeSet::new(),
             engine_move: None,
             reservations: None,
-            rules: PlacementRules::default(),
             attachment_generation: None,
             shared_attachments: BTreeMap::new(),
             restricted_users: BTreeSet::new(),
-            keep_local: false,
             wrapped_key: None,
             readers: BTreeSet::new(),
             origin: None,
@@ -140,14 +118,8 @@ impl From<VolumeSummary> for Volume {
             reverted_to: None,
             snapshots_unchecked: false,
             schedules: Schedules::default(),
-            labels: BTreeMap::new(),
             backups: BackupState::default(),
             jobs: ViewJobs::default(),
-            qos: Qos::default(),
-            cross_zone_reads: false,
-            spread_group: None,
-            reserve: false,
-            deletion_protection: false,
             trash_version: 0,
             nvme_paths: BTreeSet::new(),
             nvme_ids_from: None,

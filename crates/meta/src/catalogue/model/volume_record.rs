@@ -4,7 +4,10 @@
 //! The rules of [`fields!`](crate::record::fields) apply. That macro does not fit here, because a
 //! volume groups its fields differently from their stored form.
 
-use super::{BackupState, TargetRecord, ViewJobs, Volume, VolumeRole};
+use super::{
+    BackupState, TargetRecord, ViewJobs, Volume, VolumeRole, VolumeSettings,
+    settings::FIRST_NEW_TAG,
+};
 use crate::{
     CloneOrigin, Inflow, Schedules, Stripe, StripeRef, TargetName, VolumeName,
     raft::snapshot::DecodeError,
@@ -35,21 +38,25 @@ impl Volume {
     /// The fields that release 0.7 expects in the record of every stripe. The others are stored only
     /// with the lowest.
     fn repeated_fields(&self) -> Self {
+        let VolumeSettings { replicas, min_replicas, ref rules, keep_local, qos, .. } =
+            self.settings;
         Self {
             role: if self.is_retained() {
                 VolumeRole::Retained
             } else {
                 VolumeRole::initial(&self.name)
             },
-            qos: self.qos,
+            settings: VolumeSettings {
+                rules: rules.clone(),
+                keep_local,
+                qos,
+                ..VolumeSettings::new(replicas, min_replicas)
+            },
             attachment_generation: self.attachment_generation,
             maintenance_node: self.maintenance_node,
             engine_move: self.engine_move,
             shared_attachments: self.shared_attachments.clone(),
-            rules: self.rules.clone(),
             wrapped_key: self.wrapped_key.clone(),
-            keep_local: self.keep_local,
-            has_default_minimum: self.has_default_minimum,
             trash_version: self.trash_version,
             ..self.summary().into()
         }
@@ -71,7 +78,7 @@ impl Volume {
         write_value(out, 6, &self.epoch);
         write_value(out, 7, &self.attached);
         write_value(out, 8, &stripe.set);
-        write_value(out, 9, &self.replicas);
+        write_value(out, 9, &self.settings.replicas);
         write_value(out, 10, &stripe.min_replicas);
         write_value(out, 11, &self.phase);
         write_optional(out, 12, &self.maintenance_node);
@@ -79,11 +86,11 @@ impl Volume {
         write_optional(out, 14, &self.engine_move);
         write_optional(out, 15, &self.reservations);
         write_optional(out, 16, &stripe.unconfirmed);
-        write_optional(out, 17, &self.rules);
+        self.settings.write(out, 17..=17);
         write_optional(out, 18, &stripe.replica_moves);
         write_optional(out, 19, &self.attachment_generation);
         write_optional(out, 20, &self.shared_attachments);
-        write_optional(out, 21, &self.keep_local);
+        self.settings.write(out, 21..=21);
         write_optional(out, 22, &self.wrapped_key);
         write_optional(out, 23, &self.readers);
         write_optional(out, 24, &stripe.origin());
@@ -92,14 +99,14 @@ impl Volume {
         write_optional(out, 28, &self.reverted_to);
         write_optional(out, 29, &self.snapshots_unchecked);
         write_optional(out, 30, &self.schedules.snapshots);
-        write_optional(out, 31, &self.labels);
+        self.settings.write(out, 31..=31);
         write_optional(out, 32, &self.jobs.backups);
         write_optional(out, 33, &column(targets, |it| Some((it.uploaded_ms, &it.error))));
         write_optional(out, 34, &self.schedules.backups);
         write_optional(out, 35, &self.backups.protection);
         write_optional(out, 37, &self.backups.repositories);
         write_optional(out, 38, &self.backups.restored_from);
-        write_optional(out, 39, &self.qos);
+        self.settings.write(out, 39..=39);
         write_optional(out, 40, &self.inflow_guard());
         write_optional(out, 41, &self.backups.copied);
         write_optional(out, 42, &stripe.doubts);
@@ -109,21 +116,20 @@ impl Volume {
         write_optional(out, 49, &self.schedules.drills);
         write_optional(out, 50, &column(targets, |it| it.drill.as_ref()));
         write_optional(out, 51, &self.jobs.drill);
-        write_optional(out, 56, &self.deletion_protection);
+        self.settings.write(out, 56..=56);
         write_optional(out, 57, &self.nvme_paths);
         write_optional(out, 58, &self.trash_entry());
         write_optional(out, 59, &self.trash_version);
         write_optional(out, 60, &column(targets, |it| it.listing));
-        write_optional(out, 64, &self.has_default_minimum);
+        write_optional(out, 64, &self.settings.min_replicas.is_none());
         write_optional(out, 65, &self.backups.is_protection_confirmed);
         write_optional(out, 66, &self.nvme_ids_from);
         write_optional(out, 67, &self.backups.copy_origin);
         write_optional(out, 68, &self.jobs.is_copied);
         write_optional(out, 69, &self.backups.branch);
         write_optional(out, 70, &self.backups.epoch_offset);
-        write_optional(out, 71, &self.cross_zone_reads);
-        write_optional(out, 80, &self.spread_group);
-        write_optional(out, 81, &self.reserve);
+        self.settings.write(out, 71..=71);
+        self.settings.write(out, 80..=81);
         write_optional(out, 84, &self.restricted_users);
         write_optional(out, 90, &stripe.given_up);
         write_optional(out, 91, &self.backups.spared);
@@ -133,6 +139,7 @@ impl Volume {
         write_optional(out, 94, &lines);
         write_optional(out, 26, &self.keeps_only_snapshots());
         write_optional(out, 36, &self.unfinished_inflow());
+        self.settings.write(out, FIRST_NEW_TAG..);
     }
 
     /// Reads one record, as a volume with only that stripe.
@@ -150,6 +157,9 @@ impl Volume {
             confirmed_rank: records.optional(43)?,
             given_up: records.optional(90)?,
         };
+        let has_default_minimum: bool = records.optional(64)?;
+        let min_replicas = (!has_default_minimum).then_some(stripe.min_replicas);
+        let counts = VolumeSettings::new(value(records.one(9)?)?, min_replicas);
         let volume = Self {
             id: stripe.id.volume(),
             stripes: vec![stripe],
@@ -159,17 +169,15 @@ impl Volume {
             logical_block_bytes: value(records.one(4)?)?,
             epoch: value(records.one(6)?)?,
             attached: value(records.one(7)?)?,
-            replicas: value(records.one(9)?)?,
+            settings: counts.read(&mut records)?,
             phase: value(records.one(11)?)?,
             maintenance_node: records.optional(12)?,
             relays: records.optional(13)?,
             engine_move: records.optional(14)?,
             reservations: records.optional(15)?,
-            rules: records.optional(17)?,
             attachment_generation: records.optional(19)?,
             shared_attachments: records.optional(20)?,
             restricted_users: records.optional(84)?,
-            keep_local: records.optional(21)?,
             wrapped_key: records.optional(22)?,
             readers: records.optional(23)?,
             origin: records.optional::<Option<_>>(24)?.map(CloneOrigin::whole),
@@ -177,16 +185,9 @@ impl Volume {
             revert: records.optional(27)?,
             reverted_to: records.optional(28)?,
             snapshots_unchecked: records.optional(29)?,
-            labels: records.optional(31)?,
-            qos: records.optional(39)?,
-            cross_zone_reads: records.optional(71)?,
-            spread_group: records.optional(80)?,
-            reserve: records.optional(81)?,
-            deletion_protection: records.optional(56)?,
             trash_version: records.optional(59)?,
             nvme_paths: records.optional(57)?,
             nvme_ids_from: records.optional(66)?,
-            has_default_minimum: records.optional(64)?,
 
             schedules: Schedules {
                 snapshots: records.optional(30)?,

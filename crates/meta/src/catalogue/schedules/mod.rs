@@ -187,7 +187,7 @@ impl Catalogue {
             it.backups.targets.values_mut().for_each(|record| record.drill = None);
         })?;
         if self.feature_level() >= crate::FeatureLevel::V6 && !self.active(id)?.is_in_trash() {
-            self.update(id, |it| _ = it.labels.remove(RECOVERED_LABEL))?;
+            self.update(id, |it| _ = it.settings.labels.remove(RECOVERED_LABEL))?;
         }
         if let Some(view) = self.drill_view(id).cloned() {
             self.drop_drill_job(view);

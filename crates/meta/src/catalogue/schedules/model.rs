@@ -100,7 +100,10 @@ impl ScheduleSpec {
     }
 
     pub(super) fn selects(&self, volume: &Volume) -> bool {
-        self.options.selector.iter().all(|(key, value)| volume.labels.get(key) == Some(value))
+        self.options
+            .selector
+            .iter()
+            .all(|(key, value)| volume.settings.labels.get(key) == Some(value))
     }
 
     pub(super) fn kept_max(&self) -> u64 {

@@ -23,7 +23,7 @@ impl Volume {
     /// its schedules delete nothing older, and its targets keep their settings and log retention.
     #[must_use]
     pub fn recovered_ms(&self) -> Option<u64> {
-        self.labels.get(RECOVERED_LABEL).map(|text| text.parse().unwrap_or(u64::MAX))
+        self.settings.labels.get(RECOVERED_LABEL).map(|text| text.parse().unwrap_or(u64::MAX))
     }
 
     /// Handles a job that a recovery interrupted. A scheduled or base backup becomes due again, and
@@ -50,7 +50,7 @@ impl Volume {
         let at_ms = incarnation
             .recovered_ms()
             .filter(|_| self.check_writable().is_ok() || self.is_in_trash());
-        self.labels.extend(at_ms.map(|ms| (RECOVERED_LABEL.to_owned(), ms.to_string())));
+        self.settings.labels.extend(at_ms.map(|ms| (RECOVERED_LABEL.to_owned(), ms.to_string())));
         self.backups.is_protection_confirmed = false;
     }
 }

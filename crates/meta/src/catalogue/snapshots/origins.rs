@@ -30,7 +30,7 @@ impl Catalogue {
             return is_misplaced || self.is_leaving(copy);
         }
         let staying = members.iter().filter(|copy| !self.is_leaving(copy)).count();
-        (is_misplaced || staying < usize::from(stripe.volume.replicas))
+        (is_misplaced || staying < usize::from(stripe.volume.settings.replicas))
             && placement::is_open(self, stripe, disk)
     }
 }

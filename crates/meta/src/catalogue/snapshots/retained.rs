@@ -20,7 +20,7 @@ impl Catalogue {
             volume.replace_attachment(None);
             volume.want_all_replicas();
             // A recovered catalogue may still protect a volume that has since been deleted.
-            volume.deletion_protection = false;
+            volume.settings.deletion_protection = false;
             (volume.backups.protection, volume.reverted_to) = (None, None);
         }
         let outcome = self.store(volume);

@@ -19,7 +19,7 @@ fn move_replica(generation: u64, n: u128, to: u128) -> Command {
 fn assert_no_placement_state(catalogue: &Catalogue) {
     assert!(catalogue.nodes().all(|it| it.configured_tags.is_empty() && it.added_tags.is_empty()));
     assert!(catalogue.drives().all(|disk| *disk == Drive::from(disk.spec())));
-    assert!(catalogue.volumes().all(|volume| volume.rules == PlacementRules::default()));
+    assert!(catalogue.volumes().all(|volume| volume.settings.rules == PlacementRules::default()));
     assert_eq!(catalogue.replica_moves().count(), 0);
     assert_eq!(*catalogue.rebalance(), RebalanceRequest::default());
 }
@@ -53,7 +53,7 @@ fn placement_rules_are_set_at_creation_or_later_and_deleted_with_the_volume() {
     let members = vec![ReplicaMember { replica: replica(9), ready: false, ..member(4) }];
     let mut volume = catalogue.volume(VOLUME).unwrap().clone();
     (volume.stripes[0].id, volume.name) = (id.first_stripe(), "placed".parse().unwrap());
-    (volume.replicas, volume.epoch, volume.attached) =
+    (volume.settings.replicas, volume.epoch, volume.attached) =
         (1, Epoch::new(7), Some(Attachment { node: node_id(1), read_only: false }));
     volume.stripes[0].set =
         ReplicaSet { generation: Generation::new(9), members, learners: vec![member(1)] };

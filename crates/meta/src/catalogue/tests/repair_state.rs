@@ -139,7 +139,7 @@ fn how_many_replicas_are_wanted_changes_within_bounds() {
     }
     let held = volume(catalogue.apply(&want(2, 2)));
     assert_eq!(
-        (held.replicas, held.stripes[0].min_replicas, held.stripes[0].set.members.len()),
+        (held.settings.replicas, held.stripes[0].min_replicas, held.stripes[0].set.members.len()),
         (2, 2, 3)
     );
 }
@@ -192,7 +192,7 @@ fn a_degraded_volume_gets_its_full_count_in_one_command_or_is_not_created() {
     }
     let held = volume(catalogue.apply(&degraded(3, 2)));
     assert_eq!(
-        (held.stripes[0].set.members.len(), held.replicas, held.stripes[0].min_replicas),
+        (held.stripes[0].set.members.len(), held.settings.replicas, held.stripes[0].min_replicas),
         (1, 3, 2)
     );
 }

@@ -212,7 +212,7 @@ fn a_volume_that_only_its_replicas_know_can_be_adopted() {
     }
     assert!(catalogue.unconfirmed_stripe(id.first_stripe()).unwrap().is_open);
     let held = catalogue.volume(id).unwrap().clone();
-    assert_eq!((held.stripes[0].set.members.len(), held.replicas), (3, 3));
+    assert_eq!((held.stripes[0].set.members.len(), held.settings.replicas), (3, 3));
     let recover = Command::RecoverVolume {
         stripe: id.first_stripe(),
         epoch: held.epoch,

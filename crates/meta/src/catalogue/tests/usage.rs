@@ -34,7 +34,7 @@ fn each_sharing_node_has_its_own_attachment_number_and_the_last_release_detaches
     );
     assert!(twice(&mut catalogue, &release(2)).is_empty());
     assert!(
-        catalogue.volumes().all(|it| it.shared_attachments.is_empty() && !it.keep_local)
+        catalogue.volumes().all(|it| it.shared_attachments.is_empty() && !it.settings.keep_local)
             && !has_routes(&catalogue)
     );
 }

@@ -105,7 +105,7 @@ impl Sections {
             unconfirmed: present(stripes().map(|it| (it.id, it.unconfirmed.clone()))),
             configured_tags: non_default(owners().map(|it| (it, catalogue.tags(it).0))),
             added_tags: non_default(owners().map(|it| (it, catalogue.tags(it).1))),
-            rules: non_default(stripes().map(|it| (it.id, it.volume.rules.clone()))),
+            rules: non_default(stripes().map(|it| (it.id, it.volume.settings.rules.clone()))),
             replica_moves: catalogue.replica_moves().collect(),
             fill_limits: present(disks().map(|it| (it.id, it.drive.fill_limits))),
             fullness: non_default(disks().map(|it| (it.id, it.fullness))),
@@ -115,7 +115,10 @@ impl Sections {
             shared_attachments: non_default(
                 stripes().map(|it| (it.id, it.volume.shared_attachments.clone())),
             ),
-            keep_local: stripes().filter(|it| it.volume.keep_local).map(|it| it.id).collect(),
+            keep_local: stripes()
+                .filter(|it| it.volume.settings.keep_local)
+                .map(|it| it.id)
+                .collect(),
             trust_store: catalogue.trust_store().clone(),
             grants: catalogue.grants().clone(),
             wrapped_keys: present(stripes().map(|it| (it.id, it.volume.wrapped_key.clone()))),
@@ -195,11 +198,11 @@ pub(super) fn decode(version: u32, body: &[u8]) -> Result<ReplicatedState, Decod
         volume.engine_move = rest.engine_moves.remove(&id);
         volume.reservations = rest.reservations.remove(&id);
         volume.stripes[0].unconfirmed = rest.unconfirmed.remove(&id);
-        volume.rules = rest.rules.remove(&id).unwrap_or_default();
+        volume.settings.rules = rest.rules.remove(&id).unwrap_or_default();
         volume.stripes[0].replica_moves = replica_moves.remove(&id).unwrap_or_default();
         volume.attachment_generation = rest.attachments.remove(&id);
         volume.shared_attachments = rest.shared_attachments.remove(&id).unwrap_or_default();
-        volume.keep_local = rest.keep_local.contains(&id);
+        volume.settings.keep_local = rest.keep_local.contains(&id);
         volume.wrapped_key = rest.wrapped_keys.remove(&id);
         catalogue.volumes.merge(volume);
     }

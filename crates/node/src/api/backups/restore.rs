@@ -105,9 +105,10 @@ async fn run(
             let notice =
                 format!("volume {name} was already restored from there, and is left as it is");
             // Either a crash has interrupted the first request, or the user has made the volume thin.
-            let thin = (settings.reserve && name == settings.name && !held.reserve).then(|| {
-                "its space is no longer reserved; see `holdfast volume place --help`".to_owned()
-            });
+            let thin =
+                (settings.reserve && name == settings.name && !held.settings.reserve).then(|| {
+                    "its space is no longer reserved; see `holdfast volume place --help`".to_owned()
+                });
             return Ok((
                 RestorePreview { notice: volumes::both(Some(notice), thin), ..outcome },
                 former,
@@ -118,8 +119,9 @@ async fn run(
                 (&context.cluster, inherited_settings(opened, &name, &settings, &request)?);
             let notice = demote(opened, &stored, &held, &settings).await?;
             for setting in inherited {
-                let command =
-                    setting.command(held.id, held.replicas).for_level(cluster.meta.feature_level());
+                let command = setting
+                    .command(held.id, held.settings.replicas)
+                    .for_level(cluster.meta.feature_level());
                 cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
             }
             Some(notice)

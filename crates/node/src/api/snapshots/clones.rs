@@ -74,7 +74,7 @@ async fn create_new(
                 || create.replicas.is_none() && create.min_replicas.is_none(),
             min_replicas: create
                 .min_replicas
-                .or((!volume.has_default_minimum).then_some(wanted.min_replicas)),
+                .or((!volume.settings.min_replicas.is_none()).then_some(wanted.min_replicas)),
             encrypted: volume.wrapped_key.is_some(),
             tags: rules.tags.iter().map(ToString::to_string).collect(),
             zones: (rules.zones == ZonePolicy::Hard).then_some(ZoneRule::Hard),
@@ -90,7 +90,7 @@ async fn create_new(
         let fits = catalogue.check_overcommit_of_clone(&volume, &wanted);
         fits.map_err(|rejected| errors::refused(&context.cluster, rejected.into()))?;
         // A clone with fewer replicas avoids the drives that are short.
-        if claims_twice && wanted.replicas >= volume.replicas {
+        if claims_twice && wanted.replicas >= volume.settings.replicas {
             require_room(&context.cluster, &volume, wanted.size_bytes).await?;
         }
     }
@@ -103,7 +103,8 @@ async fn create_new(
         create.near.as_deref().and_then(|near| errors::node(&context.cluster, Some(near)).ok());
     let wishes = placement::Wishes { near, group: group.as_ref(), reserve: false };
     let (replicas, is_hidden) = (wanted.replicas, snapshot.label.name.is_none());
-    let has_default_minimum = create.min_replicas.is_none() && volume.has_default_minimum;
+    let has_default_minimum =
+        create.min_replicas.is_none() && volume.settings.min_replicas.is_none();
     let created = async {
         let members =
             choose_members(&context.cluster, &snapshot, &volume, &rules, wishes, replicas).await;
@@ -224,7 +225,7 @@ fn build_spec(
     if create.encrypted && source.wrapped_key.is_none() {
         return invalid("a clone of an unencrypted volume cannot be encrypted".to_owned());
     }
-    let replicas = create.replicas.unwrap_or(source.replicas);
+    let replicas = create.replicas.unwrap_or(source.settings.replicas);
     let mut min_replicas = create.min_replicas.unwrap_or(source.min_replicas().min(replicas));
     // Cap the minimum at the number of nodes, or writes would block until the cluster grows.
     if create.allow_degraded && min_replicas <= replicas {
@@ -234,9 +235,11 @@ fn build_spec(
     if !(1..=holdfast_meta::MEMBERS_MAX).contains(&usize::from(replicas)) {
         return invalid(format!("a volume must have 1 to {} replicas", holdfast_meta::MEMBERS_MAX));
     }
-    let rules = rules(create, &source.rules)?;
+    let rules = rules(create, &source.settings.rules)?;
     // A higher replica count or different rules must be satisfiable.
-    if (replicas > source.replicas || rules != source.rules) && !create.allow_degraded {
+    if (replicas > source.settings.replicas || rules != source.settings.rules)
+        && !create.allow_degraded
+    {
         let catalogue = cluster.catalogue();
         let request = placement::PlacementRequest { replicas, size_bytes, rules: &rules };
         let checked = placement::check(&catalogue, request, &|disk| {
@@ -280,7 +283,7 @@ fn check_same(
         create.size_bytes = held.size_bytes;
     }
     create.encrypted |= held.wrapped_key.is_some();
-    volumes::check_same(held, &create, &rules(&create, &held.rules)?, catalogue)
+    volumes::check_same(held, &create, &rules(&create, &held.settings.rules)?, catalogue)
 }
 
 /// Creates the read-only clone that is the view of `snapshot`, and waits for a quorum of its

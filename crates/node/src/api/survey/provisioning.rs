@@ -60,8 +60,11 @@ fn describe(catalogue: &Catalogue, volume: &Volume, rule: Rule) -> Option<(TaskK
         let shared = other.copies().filter_map(|it| place(it.node)).find(|it| own.contains(it))?;
         Some((&other.name, shared))
     })?;
-    let kind =
-        if is_node && volume.replicas == 1 { TaskKind::SharedNode } else { TaskKind::SpreadGroup };
+    let kind = if is_node && volume.settings.replicas == 1 {
+        TaskKind::SharedNode
+    } else {
+        TaskKind::SpreadGroup
+    };
     let what = if is_node { "node" } else { "zone" };
     Some((kind, format!("it shares {what} {shared} with volume {other} of group {group}")))
 }

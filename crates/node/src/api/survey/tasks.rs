@@ -122,10 +122,10 @@ impl Finder<'_> {
         }
         evidence.volumes.iter().filter(|it| it.is_shown).for_each(|it| self.rebuild(it));
         for stripe in catalogue.stripes().filter(|it| has_health(it.volume)) {
-            let has_rules = stripe.volume.rules != PlacementRules::default();
+            let has_rules = stripe.volume.settings.rules != PlacementRules::default();
             let obstacle = has_rules.then(|| placement::obstacle(catalogue, stripe)).flatten();
             let moves = !stripe.replica_moves.is_empty()
-                || stripe.set.members.len() > stripe.volume.replicas.into();
+                || stripe.set.members.len() > stripe.volume.settings.replicas.into();
             if let Some(state) =
                 obstacle.or_else(|| moves.then(|| "a replica has to leave".to_owned()))
             {

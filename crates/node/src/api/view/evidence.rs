@@ -232,7 +232,7 @@ impl ClusterView {
     /// Reads the NFS share's error from its label. The label includes the volume id, so that a
     /// restored volume ignores the label that it inherited from its source.
     fn share_error(&self, volume: &Volume) -> Option<String> {
-        let label = volume.labels.get(SHARE_STATE_LABEL)?;
+        let label = volume.settings.labels.get(SHARE_STATE_LABEL)?;
         let (attachment, error) =
             label.strip_prefix(&format!("{}/", volume.id))?.split_once('/')?;
         if !error.is_empty() {

@@ -50,7 +50,7 @@ pub(super) async fn find(cluster: &Cluster) -> BTreeSet<VolumeId> {
             || volume.missing_stripes().next().is_some()
             || volume.attached.map_or(!can_attach, |attached| !answered.contains(&attached.node))
             || volume.revert.is_some()
-            || volume.labels.contains_key(SHARE_STATE_LABEL)
+            || volume.settings.labels.contains_key(SHARE_STATE_LABEL)
     };
     suspects.extend(cluster.catalogue().volumes().filter(is_suspect).map(|volume| volume.id));
     suspects

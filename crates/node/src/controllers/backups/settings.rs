@@ -71,7 +71,7 @@ async fn store_changes(
         it.recovered_ms().is_none()
             || it.backups.is_protection_confirmed
             || it.trash_version > 0
-            || it.labels.contains_key(SUCCESSOR_LABEL)
+            || it.settings.labels.contains_key(SUCCESSOR_LABEL)
     };
     for volume in catalogue.volumes_with_backups().filter(|it| is_live(it) && is_known(it)) {
         for target in volume.backups.targets.keys() {
@@ -225,8 +225,8 @@ pub(super) fn update(
                 stored.extend(current.get(key).map(|it| (key.to_owned(), it.clone())));
             }
             // The catalogue may predate a migration, so a stored successor is never removed.
-            if let Some(successor) = volume.labels.get(SUCCESSOR_LABEL)
-                && !volume.labels.contains_key(CLAIM_LABEL)
+            if let Some(successor) = volume.settings.labels.get(SUCCESSOR_LABEL)
+                && !volume.settings.labels.contains_key(CLAIM_LABEL)
                 && let Some(labels) = stored.get_mut("labels").and_then(|it| it.as_object_mut())
             {
                 labels.remove(CLAIM_LABEL);
@@ -308,24 +308,24 @@ fn stored_schedules(
 /// What a restore from `target` needs to recreate `volume`.
 fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
     let protection = volume.backups.protection.as_ref().filter(|it| it.target == *target);
-    let mut labels = volume.labels.clone();
+    let mut labels = volume.settings.labels.clone();
     labels.remove(PODS_LABEL);
     labels.remove(RECOVERED_LABEL);
     serde_json::json!(VolumeSettings {
         name: volume.name.to_string(),
         logical_block_bytes: volume.logical_block_bytes,
         stripes: volume.id.is_striped().then(|| volume.id.stripe_count()),
-        replicas: volume.replicas,
+        replicas: volume.settings.replicas,
         min_replicas: volume.min_replicas(),
         encrypted: volume.wrapped_key.is_some(),
-        tags: volume.rules.tags.iter().map(ToString::to_string).collect(),
-        zones: match volume.rules.zones {
+        tags: volume.settings.rules.tags.iter().map(ToString::to_string).collect(),
+        zones: match volume.settings.rules.zones {
             ZonePolicy::Soft => ZoneRule::Soft,
             ZonePolicy::Hard => ZoneRule::Hard,
         },
-        local: volume.keep_local,
-        spread_group: volume.spread_group.as_ref().map(ToString::to_string),
-        reserve: volume.reserve,
+        local: volume.settings.keep_local,
+        spread_group: volume.settings.spread_group.as_ref().map(ToString::to_string),
+        reserve: volume.settings.reserve,
         snapshot_schedules: stored_schedules(volume, ScheduleAction::Snapshot, target),
         backup_schedules: stored_schedules(volume, ScheduleAction::Backup, target),
         drill_schedules: stored_schedules(volume, ScheduleAction::Drill, target),
@@ -343,14 +343,14 @@ fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
 }
 
 pub(crate) fn qos_to_api(volume: &Volume) -> VolumeQos {
-    let qos = volume.qos;
+    let qos = volume.settings.qos;
     VolumeQos {
         max_iops: Some(qos.max_iops).filter(|limit| *limit > 0),
         max_bytes_per_s: Some(qos.max_bytes_per_s).filter(|limit| *limit > 0),
         burst_seconds: qos.burst_seconds,
         weight: Some(qos.weight).filter(|weight| *weight != Qos::WEIGHT_DEFAULT),
         throttled: None,
-        cross_zone_reads: volume.cross_zone_reads,
+        cross_zone_reads: volume.settings.cross_zone_reads,
     }
 }
 

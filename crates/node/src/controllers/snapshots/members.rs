@@ -41,13 +41,20 @@ pub(crate) async fn snapshot_view_of(
         catalogue.require_confirmed(view.id)?;
     }
     let wishes = Wishes { near: Some(near), ..Wishes::default() };
-    let members =
-        choose_members(cluster, snapshot, source, &source.rules, wishes, source.replicas).await?;
+    let members = choose_members(
+        cluster,
+        snapshot,
+        source,
+        &source.settings.rules,
+        wishes,
+        source.settings.replicas,
+    )
+    .await?;
     // A snapshot view holds no data of its own, so a missing replica is not worth a rebuild.
     let (size_bytes, replicas) = (snapshot.size_bytes, members.len() as u8);
     let wanted = VolumeSummary { size_bytes, replicas, min_replicas: 1, ..fresh(name, source) };
     let volume = with_members(wanted, members);
-    Ok(NewClone { snapshot: snapshot.id, volume, rules: source.rules.clone() })
+    Ok(NewClone { snapshot: snapshot.id, volume, rules: source.settings.rules.clone() })
 }
 
 /// A new volume with the settings of `source`.

@@ -265,7 +265,7 @@ impl World {
         let goes = |replica| host.voters.contains(&replica) && !members.contains(&replica);
         if good.map(|spec| spec.replica).any(goes) {
             let held = process.view.stripe(stripe);
-            let wanted = held.map_or(0, |stripe| usize::from(stripe.volume.replicas));
+            let wanted = held.map_or(0, |stripe| usize::from(stripe.volume.settings.replicas));
             // A swap within a node keeps the size of the set, even of one that is too small.
             let wanted = wanted.min(host.voters.len());
             let kept = i11_moves_keep_copies::check_left(stripe, members.len(), wanted);

@@ -309,7 +309,8 @@ impl World {
             return Some(format!("the set of {} lacks nodes {missing:?}", volume.id));
         }
         let able = self.machines.iter().filter(|machine| !machine.has_damage()).count();
-        let (members, wanted) = (truth.set.members.len(), usize::from(truth.volume.replicas));
+        let (members, wanted) =
+            (truth.set.members.len(), usize::from(truth.volume.settings.replicas));
         let heals = self.params.replace_after_ms.is_some() && members < wanted.min(able);
         heals.then(|| format!("the set of {} has {members} members", volume.id))
     }

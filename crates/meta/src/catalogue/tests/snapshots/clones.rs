@@ -41,7 +41,7 @@ fn a_clone_starts_on_the_disks_of_a_ready_snapshot_and_is_not_smaller() {
     apply(&mut catalogue, clone_of(1, "copy", 1));
     let clone = catalogue.volume(CLONE).unwrap();
     assert_eq!(
-        (clone.epoch, clone.replicas, clone.stripes[0].set.members.len()),
+        (clone.epoch, clone.settings.replicas, clone.stripes[0].set.members.len()),
         (CLONE_EPOCH, 3, 1)
     );
     assert!(catalogue.clones_of(id(1)).eq([clone]));

@@ -199,7 +199,7 @@ fn a_creation_is_one_entry_from_level_8_on_and_has_the_same_effect_below() {
         let [old, current] =
             [(FeatureLevel::V7, 2), (FeatureLevel::V8, 0)].map(|(level, count)| {
                 let (mut after, (create, further)) =
-                    (catalogue.clone(), new.clone().into_commands(level));
+                    (catalogue.clone(), new.clone().lower(level, false));
                 assert_eq!(further.len(), count);
                 for command in [create].into_iter().chain(further) {
                     assert!(command.minimum_level() <= level, "{command:?}");
@@ -207,6 +207,10 @@ fn a_creation_is_one_entry_from_level_8_on_and_has_the_same_effect_below() {
                 }
                 after.find_volume("new").unwrap().clone()
             });
-        assert!(current == old && current.has_default_minimum && current.keep_local);
+        assert!(
+            current == old
+                && current.settings.min_replicas.is_none()
+                && current.settings.keep_local
+        );
     }
 }

@@ -124,7 +124,8 @@ impl World {
             return;
         }
         self.is_repaired |= matches!(self.fault, Fault::Damaged | Fault::Behind);
-        let (voters, wanted) = (&volume.stripes[0].set.members, usize::from(volume.replicas));
+        let (voters, wanted) =
+            (&volume.stripes[0].set.members, usize::from(volume.settings.replicas));
         let staying = voters.iter().filter(|it| !self.catalogue.is_leaving(it)).count();
         let mut next: Vec<_> = voters.iter().collect();
         if voters.len() > volume.min_replicas().into() {
