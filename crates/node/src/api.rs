@@ -154,13 +154,12 @@ impl ClusterApi for ApiService {
 
     fn status(&self, caller: Caller) -> ServiceFuture<'_, Status> {
         Box::pin(async move {
-            let (view, security, level) = tokio::join!(
+            let (view, level) = tokio::join!(
                 ClusterView::collect(&self.context),
-                auth::status(&self.context),
                 feature_level::status(&self.context.cluster)
             );
             let status = Status {
-                security,
+                security: auth::status_of(&self.context, &view.states),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 node: self.context.cluster.me.id.to_string(),
                 name: self.context.cluster.me.name.clone(),

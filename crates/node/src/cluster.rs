@@ -23,17 +23,19 @@ pub(crate) mod runner;
 mod snapshot_changes;
 mod snapshot_queries;
 mod start;
+mod states;
 mod unsettled;
 pub(crate) mod work;
 
 pub(crate) use apply_waits::APPLY_MAX;
-pub(crate) use broken_paths::{BrokenPaths, Fitness};
+pub(crate) use broken_paths::BrokenPaths;
 pub(crate) use claims::Claims;
 pub(crate) use clocks::Reading;
 pub(crate) use queries::{REPORT_MAX, SILENT_MS};
 pub(crate) use reports::{SCOPE_VOLUMES_MAX, Scope};
 pub(crate) use snapshot_queries::SnapshotCallError;
 pub(crate) use start::Stage;
+pub(crate) use states::{Fitness, NodeStates};
 
 use crate::peer::{PeerHandler, PeerPool};
 use events::EventLog;

@@ -20,14 +20,17 @@ use crate::{
     Config,
     cluster::Cluster,
     frontends::{connection_limiter::ConnectionLimiter, iscsi_sessions, nvme_controllers},
-    peer::{DiagnosticsQuery, DiagnosticsResponse, Exceptions, HealthHistory, ThrottledSample},
-    storage::disks::DiskInventory,
+    peer::{
+        ClientWaits, DiagnosticsQuery, DiagnosticsResponse, Exceptions, HealthHistory,
+        ThrottledSample,
+    },
+    storage::{disks::DiskInventory, space::FILE_SYSTEM_MAX},
 };
 use holdfast_engine::runtime::ShardGone;
 use holdfast_types::DriveId;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
-use tokio::sync::watch;
+use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 
 /// Queries that arrive within this time share one result.
 const EXCEPTIONS_AGE_MAX: Duration = Duration::from_millis(100);
@@ -76,7 +79,7 @@ impl Diagnostics {
         }
     }
 
-    /// Answers a query about this node.
+    /// Answers a query that [`crate::peer::released::translate`] does not know.
     pub(crate) async fn answer(
         &self,
         cluster: &Cluster,
@@ -84,10 +87,6 @@ impl Diagnostics {
     ) -> Result<DiagnosticsResponse, ShardGone> {
         Ok(match query {
             DiagnosticsQuery::Load => DiagnosticsResponse::Load(self.load(cluster).await?),
-            DiagnosticsQuery::Exceptions => {
-                let found = self.exceptions.get(EXCEPTIONS_AGE_MAX, self.find_exceptions(cluster));
-                DiagnosticsResponse::Exceptions(found.await.as_ref().clone()?)
-            }
             DiagnosticsQuery::Probe { volumes, peers } => {
                 let mut report = probe::run(cluster, volumes, peers).await?;
                 report.connection_limit = self.connections.exhausted();
@@ -96,32 +95,14 @@ impl Diagnostics {
             DiagnosticsQuery::ShortOfMemory => {
                 DiagnosticsResponse::ShortOfMemory(Box::pin(probe::short_of_memory(cluster)).await?)
             }
-            DiagnosticsQuery::DuplicateNodes => {
-                DiagnosticsResponse::DuplicateNodes(cluster.restricted_processes.duplicates())
-            }
             DiagnosticsQuery::MapCaches => {
                 DiagnosticsResponse::MapCaches(probe::map_caches(cluster).await?)
             }
-            DiagnosticsQuery::Vitals => DiagnosticsResponse::Vitals(self.vitals(cluster).await?),
-            DiagnosticsQuery::VitalsAndFiles => DiagnosticsResponse::VitalsAndFiles(
-                self.vitals(cluster).await?,
-                self.unusable_files(),
-            ),
-            DiagnosticsQuery::VitalsAndOrphans => DiagnosticsResponse::VitalsAndOrphans(
-                Box::new(self.vitals(cluster).await?),
-                self.unusable_files(),
-                cluster.orphan_names(),
-                holdfast_io::waits::overdue(),
-                self.disk_paces(),
-            ),
             DiagnosticsQuery::History { known_ms } => {
                 let history = self.history.borrow().clone();
                 DiagnosticsResponse::History(
                     (history.at_ms != known_ms).then(|| (*history).clone()),
                 )
-            }
-            DiagnosticsQuery::PathFaults => {
-                DiagnosticsResponse::PathFaults(cluster.own_path_faults())
             }
             DiagnosticsQuery::AnnouncePathFaults { from, faults } => {
                 cluster.record_announced_faults(from, faults);
@@ -136,10 +117,12 @@ impl Diagnostics {
             DiagnosticsQuery::TestPaths(nodes) => {
                 DiagnosticsResponse::TestPaths(Box::pin(cluster.test_own_paths(nodes)).await)
             }
-            DiagnosticsQuery::LongWaits => DiagnosticsResponse::LongWaits(
-                long_waits::local(cluster).await?,
-                self.restricted_users.cut_off(cluster),
-            ),
+            DiagnosticsQuery::Exceptions
+            | DiagnosticsQuery::Vitals
+            | DiagnosticsQuery::VitalsAndFiles
+            | DiagnosticsQuery::VitalsAndOrphans
+            | DiagnosticsQuery::PathFaults
+            | DiagnosticsQuery::LongWaits => unreachable!("the node's state answers {query:?}"),
             DiagnosticsQuery::Throttled(volume) => {
                 let engine = cluster
                     .shard
@@ -155,6 +138,16 @@ impl Diagnostics {
         })
     }
 
+    pub(crate) async fn exceptions(&self, cluster: &Cluster) -> Result<Exceptions, ShardGone> {
+        let found = self.exceptions.get(EXCEPTIONS_AGE_MAX, self.find_exceptions(cluster));
+        found.await.as_ref().clone()
+    }
+
+    pub(crate) async fn client_waits(&self, cluster: &Cluster) -> Result<ClientWaits, ShardGone> {
+        let longest_ms = long_waits::local(cluster).await?;
+        Ok(ClientWaits { longest_ms, cut_off_users: self.restricted_users.cut_off(cluster) })
+    }
+
     fn disk_paces(&self) -> Vec<(holdfast_types::DriveId, crate::peer::DiskPace)> {
         let mut paces = self.paces.report();
         for (disk, pace) in &mut paces {
@@ -163,13 +156,20 @@ impl Diagnostics {
         paces
     }
 
-    /// Reads the access files as the next login would.
-    fn unusable_files(&self) -> Vec<(String, String)> {
-        let iscsi =
-            self.iscsi_secrets.as_deref().and_then(|it| iscsi_sessions::credentials(it).err());
-        let nvme = self.nvme_hosts.as_deref().and_then(|it| nvme_controllers::read_hosts(it).err());
-        let iscsi = iscsi.map(|error| ("iSCSI".to_owned(), error.to_string()));
-        iscsi.into_iter().chain(nvme.map(|error| ("NVMe".to_owned(), error.to_string()))).collect()
+    /// Reads the access files as the next login would. A read that hangs becomes an overdue wait.
+    async fn unusable_files(&self) -> Vec<(String, String)> {
+        let (secrets, hosts) = (self.iscsi_secrets.clone(), self.nvme_hosts.clone());
+        if secrets.is_none() && hosts.is_none() {
+            return Vec::new();
+        }
+        let read = spawn_blocking(move || {
+            let iscsi = secrets.and_then(|it| iscsi_sessions::credentials(&it).err());
+            let nvme = hosts.and_then(|it| nvme_controllers::read_hosts(&it).err());
+            let iscsi = iscsi.map(|error| ("iSCSI".to_owned(), error.to_string()));
+            let nvme = nvme.map(|error| ("NVMe".to_owned(), error.to_string()));
+            iscsi.into_iter().chain(nvme).collect()
+        });
+        timeout(FILE_SYSTEM_MAX, read).await.ok().and_then(Result::ok).unwrap_or_default()
     }
 
     fn failure(&self, drive: DriveId, of_store: &Option<String>) -> Option<String> {

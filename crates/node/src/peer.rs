@@ -15,12 +15,15 @@ mod paths;
 mod pool;
 mod prober;
 mod query;
+mod reason;
 mod records;
+pub(crate) mod released;
 mod reports;
 pub(crate) mod restricted;
 mod routes;
 mod snapshot_query;
 mod space_query;
+mod state;
 #[cfg(test)]
 mod tests;
 mod tunnel;
@@ -33,12 +36,13 @@ pub(crate) use diagnostics_query::{
     ThrottledSample, Trend, VolumeSample, VolumeTrace,
 };
 pub(crate) use error::QueryError;
-pub(crate) use health_query::{DiskPace, HealthHistory, Onset, Subject, Task, TaskKind, Vitals};
+pub(crate) use health_query::{DiskPace, HealthHistory, Onset, Subject, Task, TaskKind};
 pub(crate) use listener::{PeerHandler, PeerListener, RelayOrigin, until_stopped};
 pub(crate) use paths::{PathFault, Symptom};
 pub(crate) use pool::PeerPool;
 pub(crate) use prober::{fails_test, probe_paths, suspect_paths};
 pub(crate) use query::{PeerQuery, PeerResponse};
+pub(crate) use reason::{Fault, FaultKind, Obstacle, ObstacleKind};
 pub(crate) use records::{AuditRecord, IoCounters, RecoveryReport};
 pub(crate) use reports::{
     ClientReport, DiskReport, EngineReport, LocalEvent, LogEnd, MemberReport, NodeReport,
@@ -50,6 +54,7 @@ pub(crate) use snapshot_query::{SnapshotQuery, SnapshotResponse};
 pub(crate) use space_query::{
     ClaimState, ReservedQuery, Room, SpaceClaim, SpaceQuery, SpaceResponse,
 };
+pub(crate) use state::{ClientWaits, NodeState, PortalAddresses, StateRequest, Topic, Vitals};
 pub(crate) use tunnel::splice;
 
 use holdfast_link::gate::PeerGate;

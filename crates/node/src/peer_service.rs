@@ -4,6 +4,7 @@ mod reports;
 mod reserved;
 mod restricted;
 mod snapshots;
+mod state;
 
 use crate::{
     context::NodeContext,

@@ -64,7 +64,7 @@ impl StripePlanner<'_> {
     fn works(&self, node: NodeId) -> bool {
         let mut disks = self.catalogue.parts().filter(|disk| disk.drive.node == node);
         self.catalogue.scheduling_state(node) != SchedulingState::Draining
-            && !self.observed.keyless.contains(&(self.stripe.volume.id, node))
+            && self.observed.can_host(self.stripe.volume.id, node)
             && match self.catalogue.is_compute(node) {
                 true => !self.observed.silent_ms.contains_key(&node),
                 false => disks.any(|disk| self.observed.disks.contains_key(&disk.id)),

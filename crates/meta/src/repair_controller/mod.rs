@@ -59,7 +59,7 @@ pub struct ObservedState {
     pub disks: BTreeMap<DiskId, u64>,
     /// The drives that complete no operation. They get no new replica.
     pub hung_drives: BTreeSet<DriveId>,
-    /// The drives of nodes with broken paths or a hung metadata store. They get no new replica either.
+    /// The drives of nodes with broken paths or a fault. They get no new replica either.
     pub avoided_drives: BTreeSet<DriveId>,
     /// How long each missing replica has been missing. It is unreachable, absent or too slow, or its
     /// rebuild has stalled.
@@ -90,6 +90,8 @@ pub struct ObservedState {
     pub sharing: Sharing,
     /// Nodes that were asked for the key of an encrypted volume, and cannot unwrap it.
     pub keyless: BTreeSet<(VolumeId, NodeId)>,
+    /// Nodes that must not get a volume's engine, because they have a fault or reach no quorum of it.
+    pub unfit_hosts: BTreeSet<(VolumeId, NodeId)>,
     /// Every node is known to support [`Command::MoveWithinNode`].
     pub disk_moves: bool,
 }
@@ -194,6 +196,11 @@ impl ObservedState {
             && (self.disk_moves || !within_node)
             && !self.is_stalled(disk.id.drive())
             && self.has_room(disk)
+    }
+
+    /// Whether nothing is known to keep `node` from running the engine of `volume`.
+    fn can_host(&self, volume: VolumeId, node: NodeId) -> bool {
+        !self.keyless.contains(&(volume, node)) && !self.unfit_hosts.contains(&(volume, node))
     }
 
     /// Whether a new replica on this drive would make no progress.
@@ -442,7 +449,7 @@ impl StripePlanner<'_> {
         // The stripes share one node for their engines, so a replica of any stripe shows that it works.
         let voters = || self.stripe.volume.voters().filter(|copy| self.is_readable(copy));
         let held_by = |node| voters().filter(|copy| copy.node == node).count();
-        let is_unfit = |node| self.observed.keyless.contains(&(self.stripe.volume.id, node));
+        let is_unfit = |node| !self.observed.can_host(self.stripe.volume.id, node);
         let has_better = |node| is_unfit(node) && voters().any(|copy| !is_unfit(copy.node));
         if maintenance_node.is_some_and(|node| held_by(node) > 0 && !has_better(node)) {
             return None;

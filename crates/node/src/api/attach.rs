@@ -264,7 +264,7 @@ pub(super) async fn served(
                 }
                 let mut waiting = report.waiting.into_iter();
                 if let Some((_, reason)) = waiting.find(|(waits, _)| waits.volume() == volume.id) {
-                    last = reason;
+                    last = reason.to_string();
                 }
             }
         }

@@ -3,7 +3,7 @@
 use super::{ApiService, errors, formation, grants};
 use crate::{
     clock::merge_logs,
-    cluster::{Cluster, PROPOSE_MAX, REPORT_MAX, name_of},
+    cluster::{Cluster, NodeStates, PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
     peer::{self, PeerQuery},
     security::{self, TokenRejection, audit::AUDIT_MAX, expiry, key_rotation, volume_keys},
@@ -269,16 +269,17 @@ pub(super) fn waits_for(cluster: &Cluster) -> Vec<String> {
     due.map(|node| name_of(cluster, node)).collect()
 }
 
-pub(super) async fn status(context: &NodeContext) -> SecurityStatus {
+async fn status(context: &NodeContext) -> SecurityStatus {
+    let scope = Scope::disks(context.cluster.node_ids().into_iter().chain([context.cluster.me.id]));
+    status_of(context, &context.cluster.states(&scope, &[peer::Topic::Exposure]).await)
+}
+
+/// `states` must include the nodes' exposure.
+pub(super) fn status_of(context: &NodeContext, states: &NodeStates) -> SecurityStatus {
     let mut warnings = Vec::new();
-    for (node, answer) in context.cluster.query_active(PeerQuery::Exposure, REPORT_MAX).await {
-        if let Ok(peer::PeerResponse::Exposure(exposure)) = answer {
-            warnings.extend(
-                exposure
-                    .iter()
-                    .map(|exposure| format!("{}: {exposure}", name_of(&context.cluster, node))),
-            );
-        }
+    for (node, state) in &states.known {
+        let name = name_of(&context.cluster, *node);
+        warnings.extend(state.exposure.iter().map(|exposure| format!("{name}: {exposure}")));
     }
     warnings.sort();
     let key_store = context.security.gate.key_store();

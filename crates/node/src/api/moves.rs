@@ -2,7 +2,7 @@
 
 use super::{errors, preconditions, read_only, restricted::DOWN_AFTER_MS};
 use crate::cluster::{Cluster, REPORT_MAX, Scope, name_of};
-use crate::peer::Vitals;
+use crate::peer::Topic;
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, MoveVolume, Reason, RelayVolume};
 use holdfast_meta::{Command, Volume};
 use holdfast_types::NodeId;
@@ -91,14 +91,12 @@ async fn require_working_stores(
     nodes: Vec<NodeId>,
     change: String,
 ) -> Result<(), ErrorBody> {
-    let (vitals, faults) =
-        tokio::join!(cluster.vitals(nodes.clone()), cluster.metadata_faults(nodes.clone()));
-    let hung = nodes
-        .into_iter()
-        .find(|it| faults.contains_key(it) || vitals.get(it).is_some_and(Vitals::is_store_hung));
-    let Some(node) = hung.map(|it| name_of(cluster, it)) else { return Ok(()) };
+    let states = cluster.states(&Scope::disks(nodes.clone()), &[Topic::Faults]).await;
+    let unfit = nodes.into_iter().find_map(|it| Some((name_of(cluster, it), states.unfit(it)?)));
+    let Some((node, fault)) = unfit else { return Ok(()) };
     let message = format!(
-        "node {node} would not learn of {change}, because its metadata store hangs or is full"
+        "node {node} would not learn of {change}, because its metadata store hangs or is full \
+         ({fault})"
     );
     Err(ErrorBody::new(
         ErrorCode::Unavailable,

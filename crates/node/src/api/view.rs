@@ -14,13 +14,13 @@ mod trash;
 
 use super::snapshots;
 use crate::{
-    cluster::{QUORUM_SILENT_MS_MAX, SILENT_MS},
+    cluster::{NodeStates, QUORUM_SILENT_MS_MAX, SILENT_MS},
     diagnostics::diagnosis::{Conditions, Evidence},
     frontends::{
         nvme_paths,
         portals::{self, Portals},
     },
-    peer::{EngineReport, NodeReport, QueryError, ReplicaReport},
+    peer::{EngineReport, NodeReport, ReplicaReport},
     storage::{
         disks::UnopenedDisk,
         space::{SpaceReport, blame_snapshots},
@@ -36,7 +36,7 @@ use holdfast_meta::{
     Catalogue, Drive, FillLimits, Fullness, LifecyclePhase, MetaStatus, Node, Presence,
     SchedulingState, StripeRef, TagOwner, Volume, ZonePolicy, placement,
 };
-use holdfast_types::{DriveId, NodeId, ReplicaId, StripeId};
+use holdfast_types::{DriveId, NodeId, ReplicaId};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// A snapshot of the cluster: the locally applied catalogue and the status of each reachable node.
@@ -47,7 +47,7 @@ pub(super) struct ClusterView {
     pub(super) evidence: Evidence,
     pub(super) conditions: Conditions,
     meta: MetaStatus,
-    reports: BTreeMap<NodeId, Result<NodeReport, QueryError>>,
+    pub(super) states: NodeStates,
     spaces: BTreeMap<DriveId, SpaceReport<DriveId>>,
     /// The parts without space. Another part of their drive may have some.
     full_parts: Vec<holdfast_types::DiskId>,
@@ -58,8 +58,6 @@ pub(super) struct ClusterView {
     /// The disks of this node that did not open.
     unopened: Vec<UnopenedDisk>,
     fill_limits: FillLimits,
-    /// The faults that keep reachable nodes out of the metadata group.
-    metadata_faults: BTreeMap<NodeId, String>,
     /// How long each unreachable node has been silent.
     silent_ms: BTreeMap<NodeId, u64>,
     /// What the leader has heard from each node, if the cluster has compute nodes.
@@ -70,7 +68,11 @@ pub(super) struct ClusterView {
 
 impl ClusterView {
     fn report(&self, node: NodeId) -> Option<&NodeReport> {
-        self.reports.get(&node).and_then(|report| report.as_ref().ok())
+        self.states.report(node)
+    }
+
+    fn metadata_fault(&self, node: NodeId) -> Option<String> {
+        self.states.known.get(&node)?.metadata_fault().map(ToString::to_string)
     }
 
     fn name(&self, node: NodeId) -> String {
@@ -125,10 +127,11 @@ impl ClusterView {
         } else {
             NodeRole::None
         };
-        let (report, presence) = (self.reports.get(&node.id), self.presence.get(&node.id));
+        let (error, presence) = (self.states.errors.get(&node.id), self.presence.get(&node.id));
         // An idle compute node is not queried, so the leader answers for it.
-        let version = match report {
-            Some(report) => report.as_ref().ok().map(|report| report.version.clone()),
+        let version = match self.report(node.id) {
+            Some(report) => Some(report.version.clone()),
+            None if error.is_some() => None,
             None => {
                 presence.filter(|it| it.silent_ms < SILENT_MS).and_then(|it| it.version.clone())
             }
@@ -154,9 +157,9 @@ impl ClusterView {
             compute: node.is_compute,
             restricted: node.is_restricted(),
             online: version.is_some(),
-            error: report.and_then(|report| report.as_ref().err()).map(ToString::to_string),
+            error: error.map(ToString::to_string),
             silent_ms: self.silent_ms.get(&node.id).copied().or(from_leader),
-            metadata_fault: self.metadata_faults.get(&node.id).cloned(),
+            metadata_fault: self.metadata_fault(node.id),
             version,
             tags: self.tags(TagOwner::Node(node.id)),
         }
@@ -408,15 +411,14 @@ impl ClusterView {
             };
         };
         let Some(report) = self.report(attached.node) else { return VolumeState::Unreachable };
-        let why = |stripe: StripeId| report.waiting.iter().find(|(waits, _)| *waits == stripe);
         let since = self.catalogue.attachment_generation(stripe.volume.id).map(|it| it.since);
-        match (engine, why(stripe.id)) {
+        match (engine, report.obstacle(stripe.id)) {
             (Some(engine), None) if since.is_some_and(|it| engine.epoch <= it) => {
                 let reason = "its node still runs the engine of an earlier attachment";
                 VolumeState::Attaching(Some(reason.to_owned()))
             }
             (Some(engine), _) if engine.serving => VolumeState::Serving,
-            (_, Some((_, reason))) => VolumeState::Attaching(Some(reason.clone())),
+            (_, Some(obstacle)) => VolumeState::Attaching(Some(obstacle.to_string())),
             // An engine whose state is `serving` counts as attaching until clients can open the
             // volume.
             (Some(engine), None) if engine.state != VolumeState::Serving => engine.state.clone(),

@@ -1,15 +1,12 @@
 //! Finds the nodes that failing paths make unfit for an engine or a new replica (ADR 0107).
 
-use super::Cluster;
+use super::{Cluster, NodeStates, Scope};
 use crate::peer::{
-    DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse, Vitals, fails_test,
+    DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse, Topic, fails_test,
 };
 use holdfast_meta::{Catalogue, FeatureLevel, Volume};
 use holdfast_types::{NodeId, VolumeId};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 use tokio::task::JoinSet;
 
 /// The timeout for a test of a node's paths, which takes three seconds if one of them fails.
@@ -48,51 +45,17 @@ impl BrokenPaths {
     }
 }
 
-/// What some nodes have said about their metadata stores and their paths.
-pub(crate) struct EngineHosts {
-    vitals: BTreeMap<NodeId, Vitals>,
-    faults: BTreeMap<NodeId, String>,
-    paths: BrokenPaths,
-}
-
-/// Whether a node can start an engine, from the best answer to the worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Fitness {
-    Fit,
-    /// The node has not answered, and may only be busy.
-    Unknown,
-    /// It applies no changes of the catalogue, or has no paths to a quorum of the volume.
-    Unfit,
-}
-
-impl EngineHosts {
-    pub(crate) fn fitness(&self, catalogue: &Catalogue, volume: VolumeId, node: NodeId) -> Fitness {
-        match self.vitals.get(&node) {
-            _ if self.paths.cut_off(catalogue, (volume, node), |_| true) => Fitness::Unfit,
-            _ if self.faults.contains_key(&node) => Fitness::Unfit,
-            Some(vitals) if vitals.is_store_hung() => Fitness::Unfit,
-            Some(_) => Fitness::Fit,
-            None => Fitness::Unknown,
-        }
-    }
-}
-
 impl Cluster {
     /// Fetches the broken paths that begin at `nodes` or at this node.
     pub(crate) async fn broken_paths(&self, nodes: Vec<NodeId>) -> BrokenPaths {
-        let mut broken = BTreeSet::new();
-        for (from, faults) in self.path_faults(nodes).await {
-            let lasting = faults.iter().filter(|it| it.is_lasting);
-            broken.extend(lasting.map(|it| (from, it.to)));
-        }
-        BrokenPaths(broken)
+        let scope = Scope::disks(nodes.into_iter().chain([self.me.id]));
+        self.states(&scope, &[Topic::PathFaults]).await.broken_paths()
     }
 
-    /// Asks `nodes` once for all that decides whether they can start an engine.
-    pub(crate) async fn engine_hosts(&self, nodes: Vec<NodeId>) -> EngineHosts {
-        let (vitals, faults) = (self.vitals(nodes.clone()), self.metadata_faults(nodes.clone()));
-        let (vitals, faults, paths) = tokio::join!(vitals, faults, self.broken_paths(nodes));
-        EngineHosts { vitals, faults, paths }
+    /// Asks `nodes` and this node for all that decides whether they can start an engine.
+    pub(crate) async fn engine_hosts(&self, nodes: Vec<NodeId>) -> NodeStates {
+        let scope = Scope::disks(nodes.into_iter().chain([self.me.id]));
+        self.states(&scope, &[Topic::Faults, Topic::PathFaults]).await
     }
 
     /// Probes the paths to `nodes` now, and returns the nodes that do not answer.

@@ -2,8 +2,8 @@
 //!
 //! A short timeout cannot do that, because a healthy disk delays a scrub in favour of its clients.
 
-use super::{Cluster, SILENT_MS};
-use crate::peer::{DiskPace, QueryError};
+use super::{Cluster, SILENT_MS, Scope};
+use crate::peer::{DiskPace, QueryError, Topic};
 use holdfast_types::{Backoff, DiskId, DriveId, NodeId};
 use std::{
     collections::BTreeSet,
@@ -43,9 +43,7 @@ pub(crate) async fn unless_stalled<T, E: From<QueryError>>(
 
 /// The drives that `nodes` report as hung.
 pub(crate) async fn hung_drives(cluster: &Cluster, nodes: Vec<NodeId>) -> BTreeSet<DriveId> {
-    let vitals = cluster.vitals(nodes).await;
-    let paces = vitals.values().flat_map(|it| &it.disk_paces);
-    paces.filter(|it| it.1.is_hung).map(|it| it.0).collect()
+    cluster.states(&Scope::disks(nodes), &[Topic::Vitals]).await.hung_drives()
 }
 
 async fn until_hung(
@@ -62,8 +60,8 @@ async fn until_hung(
         if silent_ms >= SILENT_MS && !cluster.has_detour(node) {
             return QueryError::Silent { silent_ms };
         }
-        let vitals = cluster.vitals(vec![node]).await.remove(&node).unwrap_or_default();
-        if vitals.disk_paces.iter().any(|(disk, pace)| {
+        let states = cluster.states(&Scope::disks([node]), &[Topic::Vitals]).await;
+        if states.vitals(node).into_iter().flat_map(|it| &it.disk_paces).any(|(disk, pace)| {
             *disk == drive && has_stalled(pace, began.elapsed(), without_read_max)
         }) {
             return QueryError::Failed("its disk has stalled".to_owned());

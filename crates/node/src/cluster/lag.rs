@@ -1,8 +1,10 @@
 //! Finds the nodes that answer, but would not learn of work that the catalogue gives them.
 
 use super::{Cluster, REPORT_MAX};
-use crate::peer::{CurrentSet, DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse};
-use holdfast_types::{NodeId, StripeId, waits::Dependency};
+use crate::peer::{
+    CurrentSet, DiagnosticsQuery, DiagnosticsResponse, Fault, PeerQuery, PeerResponse,
+};
+use holdfast_types::{NodeId, StripeId};
 use std::{collections::BTreeSet, time::Duration};
 
 /// The time that a node gets to catch up. Its answer must still arrive within [`REPORT_MAX`].
@@ -11,7 +13,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 impl Cluster {
     /// Whether this node's metadata store hangs.
     pub(crate) fn is_store_hung(&self) -> bool {
-        holdfast_io::waits::overdue().iter().any(|it| it.dependency == Dependency::MetadataStore)
+        Fault::of_waits(&holdfast_io::waits::overdue()).is_some()
     }
 
     /// Reads a stripe's set linearizably. Returns `None` if this node lags or the volume is gone.

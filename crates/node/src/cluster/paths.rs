@@ -1,12 +1,9 @@
 //! The faults of the network paths between nodes (ADR 0107).
 
-use super::{Cluster, REPORT_MAX};
-use crate::peer::{
-    DiagnosticsQuery, DiagnosticsResponse, PathFault, PeerQuery, PeerResponse, Router, Symptom,
-    suspect_paths,
-};
+use super::Cluster;
+use crate::peer::{PathFault, Router, Symptom, suspect_paths};
 use holdfast_types::NodeId;
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 use tokio::{task::JoinSet, time::sleep};
 
 /// The interval at which the engines hear of a failing path.
@@ -69,18 +66,5 @@ impl Cluster {
         self.own_path_faults()
             .iter()
             .any(|it| it.to == node && it.is_lasting && it.detour.is_none() && stops(it))
-    }
-
-    /// Fetches the path faults of `nodes`.
-    pub(crate) async fn path_faults(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, Vec<PathFault>> {
-        let question = PeerQuery::Diagnostics(DiagnosticsQuery::PathFaults);
-        let answers = self.query_each(nodes, question, REPORT_MAX).await.into_iter();
-        let faults = answers.filter_map(|(node, answer)| match answer {
-            Ok(PeerResponse::Diagnostics(DiagnosticsResponse::PathFaults(all))) => {
-                Some((node, all))
-            }
-            _ => None,
-        });
-        faults.collect()
     }
 }

@@ -2,8 +2,7 @@
 
 use super::Cluster;
 use crate::peer::{
-    DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse, QueryError, RebuildReport,
-    ScrubRecord, SurvivingState, UsageReport, Vitals,
+    PeerQuery, PeerResponse, QueryError, RebuildReport, ScrubRecord, SurvivingState, UsageReport,
 };
 use holdfast_types::{NodeId, ReplicaId, StripeId, VolumeId};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
@@ -28,6 +27,7 @@ impl Cluster {
         question: PeerQuery,
         within: Duration,
     ) -> Result<PeerResponse, QueryError> {
+        tracing::trace!(from = %self.me.id, to = %node, "query");
         if node == self.me.id {
             let local = self.local.get().and_then(Weak::upgrade);
             return match local.ok_or(QueryError::ShuttingDown)?.ask(question).await {
@@ -41,11 +41,7 @@ impl Cluster {
         if address.is_empty() {
             return Err(QueryError::NotListening(node));
         }
-        // What a node knows of its sick paths and waiting clients must pass a wrong MTU.
-        let is_small = matches!(
-            question,
-            PeerQuery::Diagnostics(DiagnosticsQuery::PathFaults | DiagnosticsQuery::LongWaits)
-        );
+        let is_small = question.is_urgent();
         let small = is_small.then(|| self.links.for_small_probes());
         let links = small.as_ref().unwrap_or(&self.links);
         let silent = async {
@@ -148,34 +144,6 @@ impl Cluster {
         }
     }
 
-    /// Fetches the vitals of `nodes`. Releases before 0.6 report none.
-    pub(crate) async fn vitals(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, Vitals> {
-        let question = PeerQuery::Diagnostics(match self.catalogue().feature_level() {
-            level if level >= holdfast_meta::FeatureLevel::V8 => DiagnosticsQuery::VitalsAndOrphans,
-            holdfast_meta::FeatureLevel::V7 => DiagnosticsQuery::VitalsAndFiles,
-            _ => DiagnosticsQuery::Vitals,
-        });
-        let answers = self.query_each(nodes, question, REPORT_MAX).await.into_iter();
-        let vitals = answers.filter_map(|(node, answer)| match answer {
-            Ok(PeerResponse::Diagnostics(DiagnosticsResponse::Vitals(vitals))) => {
-                Some((node, vitals))
-            }
-            Ok(PeerResponse::Diagnostics(DiagnosticsResponse::VitalsAndFiles(
-                vitals,
-                unusable_files,
-            ))) => Some((node, Vitals { unusable_files, ..vitals })),
-            Ok(PeerResponse::Diagnostics(DiagnosticsResponse::VitalsAndOrphans(
-                vitals,
-                unusable_files,
-                orphans,
-                overdue,
-                disk_paces,
-            ))) => Some((node, Vitals { unusable_files, orphans, overdue, disk_paces, ..*vitals })),
-            _ => None,
-        });
-        vitals.collect()
-    }
-
     /// Fetches the state of one replica for a volume recovery.
     pub(crate) async fn surviving_state(
         &self,
@@ -207,26 +175,6 @@ impl Cluster {
         };
         let asked: JoinSet<_> = replicas.into_iter().map(ask).collect();
         asked.join_all().await.into_iter().flatten().collect()
-    }
-
-    /// Fetches the faults that keep `nodes` out of the metadata group. Earlier releases report
-    /// none.
-    pub(crate) async fn metadata_faults(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, String> {
-        let mut asked = JoinSet::new();
-        for node in nodes {
-            let cluster = self.clone();
-            asked.spawn(async move {
-                match cluster.query(node, PeerQuery::MetadataFault, REPORT_MAX).await {
-                    Ok(PeerResponse::MetadataFault(Some(cause))) => Some((node, cause)),
-                    _ => None,
-                }
-            });
-        }
-        let mut metadata_fault = BTreeMap::new();
-        while let Some(answered) = asked.join_next().await {
-            metadata_fault.extend(answered.ok().flatten());
-        }
-        metadata_fault
     }
 
     /// Fetches a volume's scrub progress from a node. With `begin`, this also requests a scrub.

@@ -1,10 +1,6 @@
 //! Serves one process of each restricted node, and finds the others that have its key (ADR 0124).
 
-use super::{Cluster, REPORT_MAX};
-use crate::peer::{
-    DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse,
-    restricted::{Process, ProcessId, Standing},
-};
+use crate::peer::restricted::{Process, ProcessId, Standing};
 use holdfast_io::net::{Hangup, ShutdownHandle};
 use holdfast_trust::Fingerprint;
 use holdfast_types::NodeId;
@@ -175,29 +171,6 @@ impl RestrictedProcesses {
         all.iter()
             .filter_map(|(id, it)| Some((*id, it.0.duplicate(now)?.ip().to_string())))
             .collect()
-    }
-}
-
-impl Cluster {
-    /// Fetches the restricted nodes that run twice, each with its name and the refused address.
-    /// Releases before 0.9 report none.
-    pub(crate) async fn duplicate_nodes(
-        &self,
-        asked: Vec<NodeId>,
-    ) -> BTreeMap<NodeId, (String, String)> {
-        let (catalogue, mut found) = (self.catalogue(), BTreeMap::new());
-        if !catalogue.all_nodes().any(holdfast_meta::Node::is_restricted) {
-            return found;
-        }
-        let question = PeerQuery::Diagnostics(DiagnosticsQuery::DuplicateNodes);
-        for (_, answer) in self.query_each(asked, question, REPORT_MAX).await {
-            if let Ok(PeerResponse::Diagnostics(DiagnosticsResponse::DuplicateNodes(all))) = answer
-            {
-                let named = |(id, from)| Some((id, (catalogue.node(id)?.name.clone(), from)));
-                found.extend(all.into_iter().filter_map(named));
-            }
-        }
-        found
     }
 }
 

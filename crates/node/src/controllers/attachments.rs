@@ -119,7 +119,7 @@ impl AttachmentTask {
                 Err(failure) => {
                     let reason = failure.to_string();
                     backoff.set_max(failure.backoff_max());
-                    if self.failures.set_waiting(self.volume, Some(reason.clone())) {
+                    if self.failures.set_waiting(self.volume, Some(failure.obstacle())) {
                         self.record_event(&format!("is not served yet: {reason}"));
                         tracing::warn!(volume = %self.volume, reason, "volume is not served yet");
                     }

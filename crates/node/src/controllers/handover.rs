@@ -161,11 +161,15 @@ pub(crate) async fn evacuate_engines(cluster: &Cluster) {
     }
     let Ok(status) = cluster.shard.status_of(Vec::new()).await else { return };
     let peers: Vec<NodeId> = status.peers.iter().filter(|it| it.alive).map(|it| it.node).collect();
-    let (lagging, paths) =
-        tokio::join!(cluster.lagging_among(peers.clone()), cluster.broken_paths(peers.clone()));
+    let (lagging, hosts) =
+        tokio::join!(cluster.lagging_among(peers.clone()), cluster.engine_hosts(peers.clone()));
+    let paths = hosts.broken_paths();
     let alive = |node: NodeId| peers.contains(&node) && !lagging.contains(&node);
-    let stays =
-        |node: NodeId| alive(node) && catalogue.scheduling_state(node) != SchedulingState::Draining;
+    let stays = |node: NodeId| {
+        alive(node)
+            && hosts.unfit(node).is_none()
+            && catalogue.scheduling_state(node) != SchedulingState::Draining
+    };
     let candidates = leaving.iter().flat_map(|volume| {
         let nodes = volume.copies().map(|copy| copy.node).chain(catalogue.relays(volume.id));
         nodes.filter(|node| alive(*node)).map(|node| (volume.id, node))

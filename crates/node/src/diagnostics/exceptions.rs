@@ -13,7 +13,7 @@ use std::time::Instant;
 
 impl Diagnostics {
     pub(super) async fn find_exceptions(&self, cluster: &Cluster) -> Result<Exceptions, ShardGone> {
-        let waits = super::long_waits::local(cluster).await?;
+        let waits = self.client_waits(cluster).await?;
         // The catalogue is read first, so that every replica that it calls ready is in the census.
         let catalogue = cluster.catalogue();
         let census = cluster.shard.each(|shard| async move { shard.census() }).await?;
@@ -23,13 +23,14 @@ impl Diagnostics {
             .iter()
             .map(|disk| (disk.disk, self.failure(disk.disk.drive(), &disk.failure).is_some()));
         let mut found = compare(&catalogue, cluster.me.id, census, disks.collect());
-        found.not_serving.extend(waits.into_iter().map(|(volume, _)| volume));
-        let cut_off = self.restricted_users.cut_off(cluster);
-        found.not_serving.extend(cut_off.into_iter().map(|(volume, ..)| volume.first_stripe()));
+        found.not_serving.extend(waits.longest_ms.into_iter().map(|(volume, _)| volume));
+        let cut_off = waits.cut_off_users.into_iter();
+        found.not_serving.extend(cut_off.map(|(volume, ..)| volume.first_stripe()));
         Ok(found)
     }
 
-    pub(super) async fn vitals(&self, cluster: &Cluster) -> Result<Vitals, ShardGone> {
+    pub(crate) async fn vitals(&self, cluster: &Cluster) -> Result<Vitals, ShardGone> {
+        let unusable_files = self.unusable_files().await;
         let status = cluster.shard.status_of(Vec::new()).await?.summed();
         let catch_ups = cluster.shard.gather(Shard::catch_ups).await?;
         let busy = status.disks.iter().filter(|disk| {
@@ -40,6 +41,11 @@ impl Diagnostics {
             connection_limit: self.connections.exhausted(),
             busy_disks: busy.map(|disk| (disk.disk, disk.work.operations)).collect(),
             rebuild_marks: self.rebuild_marks.lock().sample(&catch_ups, Instant::now()),
+            unusable_files,
+            orphans: cluster.orphan_names(),
+            overdue: holdfast_io::waits::overdue(),
+            disk_paces: self.disk_paces(),
+            duplicate_nodes: cluster.restricted_processes.duplicates(),
             ..Vitals::default()
         };
         for peer in status.peers {

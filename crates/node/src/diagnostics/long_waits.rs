@@ -1,11 +1,11 @@
 //! Finds the client requests that have waited for too long, whatever the cause (ADR 0107).
 
 use crate::{
-    cluster::{Cluster, REPORT_MAX},
+    cluster::{Cluster, NodeStates},
     frontends::{relay, restore_gate},
-    peer::{DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse},
 };
 use holdfast_engine::runtime::ShardGone;
+use holdfast_meta::Catalogue;
 use holdfast_types::{NodeId, StripeId, VolumeId};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -39,28 +39,25 @@ pub(super) async fn local(cluster: &Cluster) -> Result<Vec<(StripeId, u64)>, Sha
     Ok(all.map(|(id, waited)| (id, waited.as_millis() as u64)).collect())
 }
 
-/// Fetches the long waits at `nodes`, and returns them with the nodes that gave no answer. Releases
-/// before 0.8 give none.
-pub(crate) async fn fetch(
-    cluster: &Cluster,
-    nodes: Vec<NodeId>,
+/// Sorts the long waits at `nodes` by volume, and returns them with the nodes that have not told
+/// theirs. Releases before 0.8 never do.
+pub(crate) fn by_volume(
+    catalogue: &Catalogue,
+    states: &NodeStates,
+    nodes: impl IntoIterator<Item = NodeId>,
 ) -> (LongWaits, CutOffUsers, Vec<NodeId>) {
-    let question = PeerQuery::Diagnostics(DiagnosticsQuery::LongWaits);
-    let (mut all, mut unknown) = (LongWaits::new(), Vec::new());
-    let (catalogue, mut cut_off) = (cluster.catalogue(), CutOffUsers::new());
-    for (node, answer) in cluster.query_each(nodes, question, REPORT_MAX).await {
-        if let Ok(PeerResponse::Diagnostics(DiagnosticsResponse::LongWaits(waits, users))) = answer
-        {
-            for (volume, user, silent_ms) in users {
-                let name =
-                    catalogue.node(user).map_or_else(|| user.to_string(), |it| it.name.clone());
-                cut_off.entry((volume, node)).or_default().push((user, name, silent_ms));
-            }
-            for (volume, waited_ms) in waits {
-                all.entry(volume).or_default().push((node, waited_ms));
-            }
-        } else {
+    let (mut all, mut cut_off, mut unknown) = (LongWaits::new(), CutOffUsers::new(), Vec::new());
+    for node in nodes {
+        let Some(waits) = states.known.get(&node).and_then(|it| it.waits.as_ref()) else {
             unknown.push(node);
+            continue;
+        };
+        for &(volume, user, silent_ms) in &waits.cut_off_users {
+            let name = catalogue.node(user).map_or_else(|| user.to_string(), |it| it.name.clone());
+            cut_off.entry((volume, node)).or_default().push((user, name, silent_ms));
+        }
+        for &(volume, waited_ms) in &waits.longest_ms {
+            all.entry(volume).or_default().push((node, waited_ms));
         }
     }
     (all, cut_off, unknown)

@@ -223,7 +223,9 @@ impl Admission {
             };
             let volume = here.volume.id;
             let obstacle =
-                unavailability::reason(&self.control.cluster, &self.control.failures, volume).await;
+                unavailability::reason(&self.control.cluster, &self.control.failures, volume)
+                    .await
+                    .map(|it| it.to_string());
             let obstacle = match (obstacle, self.control.exports.get(volume, here.attachment)) {
                 (None, Some(mut export)) => {
                     export.geometry.read_only |= here.read_only

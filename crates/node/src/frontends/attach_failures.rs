@@ -1,5 +1,6 @@
 //! Why volumes that are attached to this node are not being served.
 
+use crate::peer::Obstacle;
 use holdfast_types::VolumeId;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
@@ -9,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 #[derive(Clone, Default)]
 pub(crate) struct AttachFailures {
     /// The last error of each volume that is attached here but not served.
-    waiting: Arc<Mutex<BTreeMap<VolumeId, String>>>,
+    waiting: Arc<Mutex<BTreeMap<VolumeId, Obstacle>>>,
 }
 
 impl AttachFailures {
@@ -19,12 +20,12 @@ impl AttachFailures {
     }
 
     /// The error of the volume's last attach attempt.
-    pub(crate) fn failure_reason(&self, volume: VolumeId) -> Option<String> {
+    pub(crate) fn failure_reason(&self, volume: VolumeId) -> Option<Obstacle> {
         self.waiting.lock().get(&volume).cloned()
     }
 
     /// Sets or clears a volume's error, and returns whether it changed.
-    pub(crate) fn set_waiting(&self, volume: VolumeId, reason: Option<String>) -> bool {
+    pub(crate) fn set_waiting(&self, volume: VolumeId, reason: Option<Obstacle>) -> bool {
         match reason {
             Some(reason) => self.waiting.lock().insert(volume, reason.clone()) != Some(reason),
             None => self.waiting.lock().remove(&volume).is_some(),

@@ -5,14 +5,14 @@
 //! in use until the node reports another, even while the node is unreachable.
 
 use crate::{
-    cluster::Cluster,
-    peer::{PeerQuery, PeerResponse},
+    cluster::{Cluster, NodeStates},
+    peer::{PortalAddresses, StateRequest, Topic},
 };
 use holdfast_frontend::{
     iscsi::{Portal, Target},
     scsi::Path,
 };
-use holdfast_meta::{Catalogue, FeatureLevel, Volume};
+use holdfast_meta::{Catalogue, Volume};
 use holdfast_types::{NodeId, VolumeId};
 use parking_lot::Mutex;
 use std::{
@@ -52,10 +52,7 @@ pub(crate) struct Portals {
 
 #[derive(Clone, Debug)]
 struct CachedPortal {
-    /// The portal's address, or empty if the node has reported none.
-    address: String,
-    /// The address for NVMe hosts, which may also be empty.
-    nvme: String,
+    addresses: PortalAddresses,
     at: Instant,
 }
 
@@ -64,16 +61,33 @@ impl Portals {
         Self { own, own_nvme, others: Mutex::default() }
     }
 
+    /// Remembers the addresses that the other nodes have reported in `states`.
+    pub(crate) fn record(&self, me: NodeId, states: &NodeStates) {
+        for (node, state) in states.known.iter().filter(|it| *it.0 != me && it.1.portals.is_some())
+        {
+            self.record_answer(*node, state.portals.clone());
+        }
+    }
+
+    /// Without an answer the last addresses stay, and the next query is delayed all the same.
+    fn record_answer(&self, node: NodeId, answer: Option<PortalAddresses>) {
+        let mut others = self.others.lock();
+        let addresses = answer.or_else(|| Some(others.get(&node)?.addresses.clone()));
+        let cached = CachedPortal { addresses: addresses.unwrap_or_default(), at: Instant::now() };
+        others.insert(node, cached);
+    }
+
     /// Whether any node is known to listen for NVMe hosts.
     pub(crate) fn has_nvme(&self) -> bool {
         !self.own_nvme.address.is_empty()
-            || self.others.lock().values().any(|it| !it.nvme.is_empty())
+            || self.others.lock().values().any(|it| !it.addresses.nvme.is_empty())
     }
 
     /// Returns the host and port on which a node serves NVMe, if they are known.
     pub(super) fn nvme_address(&self, me: NodeId, node: NodeId) -> Option<(String, u16)> {
         let others = self.others.lock();
-        let address = if node == me { &self.own_nvme.address } else { &others.get(&node)?.nvme };
+        let address =
+            if node == me { &self.own_nvme.address } else { &others.get(&node)?.addresses.nvme };
         let (host, port) = address.rsplit_once(':')?;
         Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
     }
@@ -83,7 +97,7 @@ impl Portals {
         let address = if node == me {
             self.own.address.clone()
         } else {
-            self.others.lock().get(&node)?.address.clone()
+            self.others.lock().get(&node)?.addresses.iscsi.clone()
         };
         (!address.is_empty()).then_some(address)
     }
@@ -101,25 +115,9 @@ pub(crate) async fn refresh(cluster: &Cluster, portals: &Arc<Portals>, mut nodes
     for node in nodes {
         let (cluster, portals) = (cluster.clone(), portals.clone());
         asked.spawn(async move {
-            let knows_nvme = cluster.catalogue().feature_level() >= FeatureLevel::V6;
-            let query = if knows_nvme { PeerQuery::Portals } else { PeerQuery::Portal };
-            let answer = cluster.query(node, query, QUERY_TIMEOUT).await;
-            let at = Instant::now();
-            let mut others = portals.others.lock();
-            match answer {
-                Ok(PeerResponse::Portal(address)) => {
-                    others.insert(node, CachedPortal { address, nvme: String::new(), at });
-                }
-                Ok(PeerResponse::Portals { iscsi, nvme }) => {
-                    others.insert(node, CachedPortal { address: iscsi, nvme, at });
-                }
-                // The node is unreachable or runs an earlier release. Renewing its entry delays the
-                // next query.
-                _ => {
-                    let silent = CachedPortal { address: String::new(), nvme: String::new(), at };
-                    others.entry(node).or_insert(silent).at = at;
-                }
-            }
+            let state =
+                cluster.state(node, &StateRequest::of([Topic::Portals]), QUERY_TIMEOUT).await;
+            portals.record_answer(node, state.ok().and_then(|it| it.portals));
         });
     }
     while asked.join_next().await.is_some() {}

@@ -3,6 +3,10 @@
 use crate::{
     cluster::{Cluster, name_of},
     frontends::{attach_failures::AttachFailures, relay},
+    peer::{
+        Obstacle,
+        ObstacleKind::{Engine, Quorum, Starting},
+    },
 };
 use holdfast_engine::runtime::{MemberState, ShardStatus, StateName, VolumeStatus};
 use holdfast_types::{NodeId, VolumeId};
@@ -13,10 +17,12 @@ pub(crate) async fn reason(
     cluster: &Cluster,
     failures: &AttachFailures,
     volume: VolumeId,
-) -> Option<String> {
+) -> Option<Obstacle> {
     match relay::is_connected(cluster, volume).await {
         Some(true) => return None,
-        Some(false) => return Some("is waiting for the node that runs its engine".to_owned()),
+        Some(false) => {
+            return Some(Obstacle::new(Starting, "is waiting for the node that runs its engine"));
+        }
         None => {}
     }
     let status =
@@ -25,9 +31,9 @@ pub(crate) async fn reason(
         Ok(Some(all)) => all.iter().find_map(|it| engine_reason(cluster, failures, it)),
         Ok(None) => Some(match cluster.shard.status_of(Vec::new()).await {
             Ok(shard) => no_engine_reason(cluster, failures, &shard, volume),
-            Err(gone) => gone.to_string(),
+            Err(gone) => Obstacle::new(Engine, gone),
         }),
-        Err(gone) => Some(gone.to_string()),
+        Err(gone) => Some(Obstacle::new(Engine, gone)),
     }
 }
 
@@ -36,7 +42,7 @@ pub(crate) fn engine_reason(
     cluster: &Cluster,
     failures: &AttachFailures,
     status: &VolumeStatus,
-) -> Option<String> {
+) -> Option<Obstacle> {
     if status.state == StateName::Serving && status.has_lease && status.has_quorum {
         return None;
     }
@@ -47,18 +53,19 @@ pub(crate) fn engine_reason(
     let is_doubted =
         || cluster.catalogue().stripe(status.volume).is_some_and(|it| !it.doubts.is_empty());
     if status.state == StateName::Fencing && !absent.is_empty() && is_doubted() {
-        return Some(format!("{}, and another was rolled back", waits_for(cluster, &absent)));
+        let text = format!("{}, and another was rolled back", waits_for(cluster, &absent));
+        return Some(Obstacle::new(Quorum, text));
     }
     if is_majority_without(&absent, voters.count()) {
         let why = failures.failure_reason(status.volume.volume());
         return Some(why.unwrap_or_else(|| match status.state {
             StateName::Serving => {
-                "is waiting for its replicas' nodes to renew their leases".to_owned()
+                Obstacle::new(Quorum, "is waiting for its replicas' nodes to renew their leases")
             }
             StateName::Stopped | StateName::Draining => {
-                "is waiting for its engine to restart".to_owned()
+                Obstacle::new(Starting, "is waiting for its engine to restart")
             }
-            _ => "is being recovered from its replicas' logs".to_owned(),
+            _ => Obstacle::new(Starting, "is being recovered from its replicas' logs"),
         }));
     }
     Some(waits_for(cluster, &absent))
@@ -70,9 +77,9 @@ pub(crate) fn no_engine_reason(
     failures: &AttachFailures,
     shard: &ShardStatus,
     volume: VolumeId,
-) -> String {
+) -> Obstacle {
     let why = || failures.failure_reason(volume);
-    let other = || why().unwrap_or_else(|| "is being attached".to_owned());
+    let other = || why().unwrap_or_else(|| Obstacle::new(Starting, "is being attached"));
     let Some(known) = cluster.volume(volume) else {
         return other();
     };
@@ -91,9 +98,11 @@ fn is_majority_without(absent: &[NodeId], voters: usize) -> bool {
     voters - absent.len() > voters / 2
 }
 
-fn waits_for(cluster: &Cluster, absent: &[NodeId]) -> String {
+fn waits_for(cluster: &Cluster, absent: &[NodeId]) -> Obstacle {
     let mut names: Vec<String> = absent.iter().map(|node| name_of(cluster, *node)).collect();
     names.sort();
     let are = if names.len() == 1 { "is" } else { "are" };
-    format!("is waiting for a majority of its replicas: {} {are} unavailable", names.join(", "))
+    let names = names.join(", ");
+    let text = format!("is waiting for a majority of its replicas: {names} {are} unavailable");
+    Obstacle::new(Quorum, text)
 }

@@ -1,7 +1,7 @@
 //! Queries for live figures and diagnoses. The encoding is positional, so a released type never
 //! changes.
 
-use super::{HealthHistory, RebuildReport, Vitals};
+use super::{HealthHistory, RebuildReport, released::ReleasedVitals};
 use holdfast_engine::runtime::{IoTotals, VolumeCounters};
 use holdfast_types::{DiskId, DriveId, NodeId, ReplicaId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -20,15 +20,15 @@ pub(crate) enum DiagnosticsQuery {
     Probe { volumes: Vec<VolumeId>, peers: Vec<NodeId> },
     /// Returns a volume's throttled time since its engine started, if that engine is on this node.
     Throttled(VolumeId),
-    /// Returns the node's [`Vitals`].
+    /// Returns the node's [`ReleasedVitals`].
     Vitals,
     /// Returns the node's health history, unless its last survey is still the one at `known_ms`.
     History { known_ms: u64 },
     /// Observes the map caches of the node's disks for as long as a probe takes.
     MapCaches,
-    /// Returns the node's [`Vitals`] and its [`Vitals::unusable_files`].
+    /// Returns the node's [`ReleasedVitals`] and its unusable access files.
     VitalsAndFiles,
-    /// Like `VitalsAndFiles`, and also returns the other fields that [`Vitals`] does not encode.
+    /// Like `VitalsAndFiles`, and also returns the orphans, the overdue waits and the disks' paces.
     VitalsAndOrphans,
     /// Lists the failing paths from the node to running nodes.
     PathFaults,
@@ -44,8 +44,6 @@ pub(crate) enum DiagnosticsQuery {
     TestPaths(Vec<NodeId>),
     /// Lists the disks that lack memory for unwritten payload, over the time that a probe takes.
     ShortOfMemory,
-    /// Lists the restricted nodes of which the node refuses a second process, with its address.
-    DuplicateNodes,
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -55,12 +53,12 @@ pub(crate) enum DiagnosticsResponse {
     Exceptions(Exceptions),
     Probe(ProbeReport),
     Throttled(Option<ThrottledSample>),
-    Vitals(Vitals),
+    Vitals(ReleasedVitals),
     History(Option<HealthHistory>),
     MapCaches(Vec<MapCacheSample>),
-    VitalsAndFiles(Vitals, Vec<(String, String)>),
+    VitalsAndFiles(ReleasedVitals, Vec<(String, String)>),
     VitalsAndOrphans(
-        Box<Vitals>,
+        Box<ReleasedVitals>,
         Vec<(String, String)>,
         Vec<String>,
         Vec<holdfast_types::waits::OverdueWait>,
@@ -76,7 +74,6 @@ pub(crate) enum DiagnosticsResponse {
     CurrentSet(Option<super::CurrentSet>),
     TestPaths(Vec<NodeId>),
     ShortOfMemory(Vec<DriveId>),
-    DuplicateNodes(Vec<(NodeId, String)>),
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.

@@ -1,6 +1,7 @@
 //! Pins the bytes of every query and response. A released line of the file must never change.
 
 use super::encoding::{decode_response, encode_query, encode_response};
+use super::released::{ReleasedReport, ReleasedVitals};
 use super::*;
 use crate::storage::space::SpaceReport;
 use bytes::Buf;
@@ -119,7 +120,7 @@ fn replica_report() -> ReplicaReport {
     }
 }
 
-fn node_report() -> NodeReport {
+pub(super) fn node_report() -> ReleasedReport {
     let disk = DiskReport {
         disk: DISK,
         path: "b".into(),
@@ -165,7 +166,7 @@ fn node_report() -> NodeReport {
             matched: Lsn::new(15),
         }],
     };
-    NodeReport {
+    ReleasedReport {
         version: "a".into(),
         disks: vec![disk],
         engines: vec![engine],
@@ -319,11 +320,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
         unreachable: vec![(PEER, "a".into())],
         connection_limit: Some((1, "b".into())),
     };
-    let vitals = super::Vitals {
-        unusable_files: Vec::new(),
-        orphans: Vec::new(),
-        overdue: Vec::new(),
-        disk_paces: Vec::new(),
+    let vitals = ReleasedVitals {
         reachable: vec![PEER],
         unreachable: vec![(PEER, "a".into())],
         seeds: vec!["b".into()],
@@ -387,7 +384,7 @@ fn the_bytes_of_queries_and_responses_are_pinned() {
     let diagnostics = diagnostics_responses().map(PeerResponse::Diagnostics);
     let portals = PeerResponse::Portals { iscsi: "a".into(), nvme: "b".into() };
     let files = DiagnosticsResponse::VitalsAndFiles(
-        super::Vitals::default(),
+        ReleasedVitals::default(),
         vec![("a".into(), "b".into())],
     );
     let masks =

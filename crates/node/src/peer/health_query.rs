@@ -1,39 +1,9 @@
 //! What nodes exchange to compute conditions, at feature level 6 (ADR 0072). The encoding is
 //! positional, so a released type never changes.
 
-use holdfast_types::{DriveId, NodeId, StripeId, VolumeId};
+use holdfast_types::{DriveId, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-/// The health information that a node has without a probe, in addition to its report.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Vitals {
-    /// The peers that renew their leases.
-    pub(crate) reachable: Vec<NodeId>,
-    /// The peers that have been silent for some seconds, with the error of the last connection.
-    pub(crate) unreachable: Vec<(NodeId, String)>,
-    /// The distinct seeds that the node was started with.
-    pub(crate) seeds: Vec<String>,
-    /// The number of client connections that the node allows and the remedy, if all are in use.
-    pub(crate) connection_limit: Option<(u64, String)>,
-    /// The disks with operations in flight, each with the number that it has completed.
-    pub(crate) busy_disks: Vec<(DriveId, u64)>,
-    /// For each recent rebuild on the node, a number that changes whenever it makes progress.
-    pub(crate) rebuild_marks: Vec<(StripeId, u64)>,
-    /// The protocols whose access files the node cannot use, each with the reason. This field
-    /// travels beside the others, whose encoding is released.
-    #[serde(skip)]
-    pub(crate) unusable_files: Vec<(String, String)>,
-    /// Some names of volumes that the node's disks hold and the catalogue lacks. They travel likewise.
-    #[serde(skip)]
-    pub(crate) orphans: Vec<String>,
-    /// The longest overdue wait for each kind of dependency. They travel likewise.
-    #[serde(skip)]
-    pub(crate) overdue: Vec<holdfast_types::waits::OverdueWait>,
-    /// The pace of each working disk. They travel likewise.
-    #[serde(skip)]
-    pub(crate) disk_paces: Vec<(DriveId, DiskPace)>,
-}
 
 /// How long a disk's operations take, without queueing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,27 +17,6 @@ pub(crate) struct DiskPace {
     pub(crate) is_hung: bool,
     /// How long the disk has been busy without completing a read. It may have had only writes.
     pub(crate) without_read_us: u64,
-}
-
-impl Vitals {
-    /// Whether the node's metadata store hangs, so that it learns of no new work.
-    pub(crate) fn is_store_hung(&self) -> bool {
-        self.overdue
-            .iter()
-            .any(|it| it.dependency == holdfast_types::waits::Dependency::MetadataStore)
-    }
-
-    /// The mark of a volume's rebuild. One that has not begun may wait for the node's other
-    /// rebuilds, so it uses their marks.
-    pub(crate) fn rebuild_mark(&self, volume: StripeId) -> u64 {
-        let own = self.rebuild_marks.iter().find(|(id, _)| *id == volume);
-        own.map_or_else(|| self.queue_mark(), |(_, mark)| *mark)
-    }
-
-    /// A number that changes whenever any of the node's rebuilds makes progress.
-    pub(crate) fn queue_mark(&self) -> u64 {
-        self.rebuild_marks.iter().map(|(_, mark)| *mark).fold(0, u64::wrapping_add)
-    }
 }
 
 /// The history of the health surveys. The leader maintains it, and the other nodes copy it.

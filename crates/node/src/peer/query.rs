@@ -1,12 +1,12 @@
 //! The queries with which nodes ask each other about their state and their replicas.
 //!
-//! The encoding is positional, so a released type never changes: a new field needs a new request.
-//! For the same reason, no type of the management API may appear here.
+//! The encoding is positional, so a released type never changes, and no type of the management API
+//! may appear here. A new fact about a node needs no new query: it is a field of [`NodeState`].
 
 use super::{
-    AuditRecord, DiagnosticsQuery, DiagnosticsResponse, LocalEvent, NodeReport, OrphanReplica,
+    AuditRecord, DiagnosticsQuery, DiagnosticsResponse, LocalEvent, NodeState, OrphanReplica,
     RebuildReport, ReplicaReport, ScrubRecord, SlotChecksums, SnapshotQuery, SnapshotResponse,
-    SurvivingState, UsageReport,
+    StateRequest, SurvivingState, UsageReport, released::ReleasedReport,
 };
 use crate::storage::space::SpaceReport;
 use holdfast_meta::FeatureLevel;
@@ -86,9 +86,20 @@ pub(crate) enum PeerQuery {
     RefreshReservations { volume: VolumeId },
     /// Announces that `node` is shutting down, so that no engine waits for its replicas.
     Stopping { node: NodeId },
+    /// Reports the node's state. It replaces the queries that [`super::released`] translates.
+    State(#[serde(with = "super::state::tagged")] StateRequest),
 }
 
 impl PeerQuery {
+    /// Whether the query asks only for urgent topics, and so travels in small packets.
+    pub(crate) fn is_urgent(&self) -> bool {
+        match self {
+            Self::State(request) => request.topics.iter().all(|it| it.is_urgent()),
+            Self::Diagnostics(DiagnosticsQuery::PathFaults | DiagnosticsQuery::LongWaits) => true,
+            _ => false,
+        }
+    }
+
     /// The lowest feature level that the receiver must support.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn minimum_level(&self) -> FeatureLevel {
@@ -130,7 +141,7 @@ impl PeerQuery {
                 | DiagnosticsQuery::ShortOfMemory
                 | DiagnosticsQuery::CatalogueLags,
             ) => FeatureLevel::V8,
-            Self::Diagnostics(DiagnosticsQuery::DuplicateNodes)
+            Self::State(_)
             | Self::SharedSpace(super::SpaceQuery::MakeRoom(_, super::Room::Restore(_), _)) => {
                 FeatureLevel::V9
             }
@@ -154,7 +165,7 @@ impl PeerQuery {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PeerResponse {
     /// To [`PeerQuery::Report`].
-    Report(Box<NodeReport>),
+    Report(Box<ReleasedReport>),
     /// To [`PeerQuery::Hold`]: the replica's log positions.
     Held(ReplicaReport),
     /// To a query that returns nothing.
@@ -209,4 +220,6 @@ pub(crate) enum PeerResponse {
     Data(#[serde(with = "serde_bytes")] Vec<u8>),
     /// To [`PeerQuery::Stopping`]: a voter that must take the place of the node still trails.
     StillNeeded,
+    /// To [`PeerQuery::State`].
+    State(#[serde(with = "super::state::with_lists")] Box<NodeState>),
 }

@@ -1,7 +1,7 @@
 //! What a node reports to its peers about its disks, engines and replicas. The encoding is
-//! positional, so a released type never changes.
+//! positional, except that of [`NodeReport`], so a released type never changes.
 
-use super::{IoCounters, RecoveryReport};
+use super::{IoCounters, Obstacle, RecoveryReport};
 use holdfast_api::types::{ReplicaState, VolumeState};
 use holdfast_engine::runtime::CatchUpStatus;
 use holdfast_meta::LabelReport;
@@ -42,17 +42,26 @@ impl SlotChecksums {
 }
 
 /// The state of a node's disks, engines and replicas.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct NodeReport {
     pub(crate) version: String,
     pub(crate) disks: Vec<DiskReport>,
+    /// This list and the next travel beside the tagged fields.
+    #[serde(skip)]
     pub(crate) engines: Vec<EngineReport>,
+    #[serde(skip)]
     pub(crate) replicas: Vec<ReplicaReport>,
     /// Volumes attached here that are not served, and why.
-    pub(crate) waiting: Vec<(StripeId, String)>,
+    pub(crate) waiting: Vec<(StripeId, Obstacle)>,
 }
 
 impl NodeReport {
+    /// Why a stripe that is attached to the node is not served.
+    pub(crate) fn obstacle(&self, stripe: StripeId) -> Option<&Obstacle> {
+        self.waiting.iter().find(|(id, _)| *id == stripe).map(|(_, obstacle)| obstacle)
+    }
+
     /// The engine of a volume, if there is one.
     pub(crate) fn engine(&self, volume: StripeId) -> Option<&EngineReport> {
         let at = self.engines.binary_search_by_key(&volume, |engine| engine.volume).ok()?;

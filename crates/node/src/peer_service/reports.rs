@@ -6,12 +6,11 @@ use crate::{
     context::NodeContext,
     frontends::{clients::HostConnections, unavailability},
     peer::{
-        ClientReport, DiskReport, EngineReport, IoCounters, MemberReport, NodeReport,
+        ClientReport, DiskReport, EngineReport, IoCounters, MemberReport, NodeReport, Obstacle,
         OrphanReplica, PeerQuery, PeerResponse, RebuildReport, RecoveryReport, ReplicaReport,
-        SlotChecksums, SurvivingState, UsageReport,
+        SlotChecksums, SurvivingState, UsageReport, released,
     },
     security::{self, volume_keys},
-    storage::space,
 };
 use holdfast_api::types::{AddDisk, ErrorBody, ReplicaState, VolumeState};
 use holdfast_engine::runtime::{
@@ -56,9 +55,24 @@ pub(crate) async fn handle_query(context: &NodeContext, question: PeerQuery) -> 
 }
 
 async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerResponse, AnswerError> {
+    if let Some((request, reply)) = released::translate(&question) {
+        let state = Box::pin(super::state::gather(context, &request)).await?;
+        return Ok(reply(state).expect("a request's only topic is never left out"));
+    }
     match question {
-        PeerQuery::Report => report(context, None).await,
-        PeerQuery::ReportOf { volumes } => report(context, Some(volumes)).await,
+        PeerQuery::State(request) => {
+            let state = Box::pin(super::state::gather(context, &request)).await?;
+            Ok(PeerResponse::State(Box::new(state)))
+        }
+        PeerQuery::Report
+        | PeerQuery::ReportOf { .. }
+        | PeerQuery::Space
+        | PeerQuery::SpaceOf { .. }
+        | PeerQuery::SnapshotSpace
+        | PeerQuery::MetadataFault
+        | PeerQuery::Portal
+        | PeerQuery::Portals
+        | PeerQuery::Exposure => unreachable!("the node's state answers {question:?}"),
         PeerQuery::Hold { volume, replica, elapsed_ms: for_ms } => {
             hold(&context.cluster, volume, replica, for_ms).await
         }
@@ -111,33 +125,12 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
         }
         PeerQuery::Orphans => orphans(&context.cluster).await.map(PeerResponse::Orphans),
         PeerQuery::Clock => Ok(PeerResponse::Clock(holdfast_trust::now_s())),
-        PeerQuery::MetadataFault => {
-            let fault = context.data_dir_fault.lock();
-            Ok(PeerResponse::MetadataFault(fault.clone().or(context.cluster.meta.status().failed)))
-        }
-        PeerQuery::Portal => Ok(PeerResponse::Portal(context.portals.own.address.clone())),
-        PeerQuery::Portals => Ok(PeerResponse::Portals {
-            iscsi: context.portals.own.address.clone(),
-            nvme: context.portals.own_nvme.address.clone(),
-        }),
-        PeerQuery::Space => {
-            Ok(PeerResponse::Space(space::of_disks(&context.cluster.shard, None).await?))
-        }
-        PeerQuery::SnapshotSpace => Ok(PeerResponse::SnapshotSpace(
-            context.cluster.shard.read_disks(|it| it.snapshot_bytes()).await?,
-        )),
         PeerQuery::SharedSpace(query) => {
             super::snapshots::space(&context.cluster, query).await.map(PeerResponse::SharedSpace)
-        }
-        PeerQuery::SpaceOf { volumes } => {
-            Ok(PeerResponse::Space(space::of_disks(&context.cluster.shard, Some(volumes)).await?))
         }
         PeerQuery::CatchUp => {
             Ok(security::catch_up(&context.security).await.map(|()| PeerResponse::Done)?)
         }
-        PeerQuery::Exposure => Ok(PeerResponse::Exposure(
-            context.security.exposure.warnings(context.security.gate.is_secure()),
-        )),
         PeerQuery::Audit { since_ms } => {
             let entries = context.security.audit.since(since_ms).await;
             Ok(PeerResponse::Audit(entries?.into_iter().map(Into::into).collect()))
@@ -217,10 +210,10 @@ async fn surviving_state(
     }
 }
 
-async fn report(
+pub(super) async fn report(
     context: &NodeContext,
     only: Option<Vec<StripeId>>,
-) -> Result<PeerResponse, AnswerError> {
+) -> Result<NodeReport, ShardGone> {
     let (shard, failed) = match only {
         None => (context.cluster.shard.status().await?, context.attachments.waiting()),
         Some(stripes) => {
@@ -235,13 +228,13 @@ async fn report(
     let replicas = shard.disks.iter().flat_map(local_replicas).collect();
     let engines = shard.volumes.iter().map(|volume| local_engine(context, volume)).collect();
     let waiting = unavailable_volumes(context, &shard, failed);
-    Ok(PeerResponse::Report(Box::new(NodeReport {
+    Ok(NodeReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         disks,
         engines,
         replicas,
         waiting,
-    })))
+    })
 }
 
 /// Lists the volumes that are attached here but not serving, with the reason that clients also get.
@@ -249,8 +242,8 @@ fn unavailable_volumes(
     context: &NodeContext,
     shard: &ShardStatus,
     failed: Vec<VolumeId>,
-) -> Vec<(StripeId, String)> {
-    let mut waiting: BTreeMap<StripeId, String> = failed
+) -> Vec<(StripeId, Obstacle)> {
+    let mut waiting: BTreeMap<StripeId, Obstacle> = failed
         .into_iter()
         .map(|volume| {
             (

@@ -55,7 +55,7 @@ pub(super) async fn space(
 ) -> Result<SpaceResponse, AnswerError> {
     let shard = &cluster.shard;
     Ok(match query {
-        SpaceQuery::Layers => SpaceResponse::Layers(shard.read_disks(|it| it.layers()).await?),
+        SpaceQuery::Layers => unreachable!("the node's state answers {query:?}"),
         SpaceQuery::Reserved(query) => super::reserved::answer(cluster, query).await?,
         SpaceQuery::Freed(disk, deletion) => {
             SpaceResponse::Bytes(Some(shard.preview_deletion(disk, deletion).await??))

@@ -75,7 +75,9 @@ pub(super) fn spawn(
         return;
     }
     tasks.spawn(node.diagnostics.paces.clone().record(cluster()));
-    tasks.spawn(RepairController::new(cluster(), node.rules).run());
+    let leadership =
+        crate::cluster::runner::Leadership::follow(&node.cluster.meta, node.cluster.me.id);
+    tasks.run(RepairController::new(cluster(), leadership, node.rules));
     tasks.spawn(voter_events::run(cluster()));
     tasks.spawn(snapshots::leader::run(cluster()));
     tasks.spawn(trash::expiry::run(cluster()));

@@ -75,7 +75,7 @@ pub(crate) async fn start(
     }
     while context.exports.geometry(volume.id).is_none() {
         if let Some(reason) = context.attachments.failure_reason(volume.id) {
-            return Err(NodeError::Volume { name, reason });
+            return Err(NodeError::Volume { name, reason: reason.to_string() });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -3,6 +3,7 @@
 use crate::storage::disks::size_and_free;
 use holdfast_engine::runtime::{ShardGone, ShardHandle};
 use holdfast_meta::repair_controller::DiskUtilization;
+use holdfast_replica::DiskSpace;
 use holdfast_types::{DiskId, DriveId, ReplicaId, StripeId, size};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -45,18 +46,18 @@ pub(crate) async fn of_disks(
     only: Option<Vec<StripeId>>,
 ) -> Result<Vec<SpaceReport>, ShardGone> {
     let disks = shard.gather(move |shard| shard.space(only.as_deref())).await?;
-    let mut found = Vec::new();
-    for (disk, path, space) in disks {
+    // The measurements run concurrently, so that the timeouts of hung file systems do not add up.
+    let measure = |(disk, path, space): (DiskId, String, DiskSpace)| async move {
         let growth_bytes =
             space.growth_bytes.min(file_system_free_bytes(path.into()).await.unwrap_or(0));
-        found.push(SpaceReport {
+        SpaceReport {
             disk,
             used_bytes: space.used_bytes,
             free_bytes: space.free_bytes.saturating_add(growth_bytes),
             replicas: space.replicas,
-        });
-    }
-    Ok(found)
+        }
+    };
+    Ok(futures_util::future::join_all(disks.into_iter().map(measure)).await)
 }
 
 /// Reports each working drive, without its replicas.

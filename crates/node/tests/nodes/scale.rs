@@ -1,10 +1,18 @@
-//! The work for one volume does not grow with the number of other volumes.
+//! The work for one volume does not grow with the number of other volumes, and a report of the
+//! cluster needs one query for each node.
 
 use crate::{
     common::{Running, cluster, eventually, stop_all},
     three::formed,
 };
 use holdfast_api::types::{AttachVolume, CreateVolume, NodeRole, VolumeState};
+use parking_lot::Mutex;
+use std::{fmt::Debug, sync::Arc};
+use tracing::{
+    Event, Id, Metadata, Subscriber,
+    field::Field,
+    span::{Attributes, Record},
+};
 
 /// The volumes that exist already. Any work that visits them all exceeds the limits below.
 const OTHERS: u64 = 60;
@@ -97,5 +105,60 @@ async fn a_thousand_idle_volumes_would_fit_a_scrape_of_500_kib() {
     ] {
         assert_eq!([count(&page, name), count(&full, name)], [default * VOLUMES, all * VOLUMES]);
     }
+    stop_all(nodes).await;
+}
+
+/// Records the sender and the receiver of each query in this process.
+#[derive(Clone, Default)]
+struct Queries(Arc<Mutex<Vec<Vec<String>>>>);
+
+impl Subscriber for Queries {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.is_event()
+            && metadata.fields().iter().map(|it| it.name()).eq(["message", "from", "to"])
+            && metadata.target().ends_with("cluster::queries")
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let mut values = Vec::new();
+        event.record(&mut |_: &Field, value: &dyn Debug| values.push(format!("{value:?}")));
+        self.0.lock().push(values.split_off(1));
+    }
+
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
+    }
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+    fn enter(&self, _: &Id) {}
+    fn exit(&self, _: &Id) {}
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_sends_one_query_to_each_node() {
+    const ROUNDS: usize = 21;
+    let queries = Queries::default();
+    tracing::subscriber::set_global_default(queries.clone()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = formed(cluster(dir.path(), 3)).await;
+    // The leader also sends queries for the repair controller and the survey.
+    let follower = async || {
+        let all = nodes[0].client.nodes().await.ok()?;
+        all.iter().position(|node| node.role == NodeRole::Voter)
+    };
+    let node = &nodes[eventually("a follower", follower).await];
+    create_and_attach(node, "db").await;
+    let mut counts = Vec::new();
+    for _ in 0..ROUNDS {
+        queries.0.lock().clear();
+        let status = node.client.status().await.unwrap();
+        assert!(status.disks.iter().all(|it| it.used_bytes.is_some()), "{status:?}");
+        let sent = queries.0.lock();
+        let count = |to: &str| sent.iter().filter(|it| it[..] == [&*status.node, to]).count();
+        counts.push(Vec::from_iter(status.nodes.iter().map(|it| count(&it.id))));
+    }
+    // A periodic query of a controller can fall into a few rounds.
+    counts.sort_by_key(|it| it.iter().sum::<usize>());
+    assert_eq!(counts[ROUNDS / 2], [1, 1, 1], "{counts:?}");
     stop_all(nodes).await;
 }

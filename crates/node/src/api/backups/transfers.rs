@@ -2,7 +2,7 @@
 
 use crate::{
     api::snapshots::latest,
-    cluster::{Cluster, REPORT_MAX, name_of},
+    cluster::{Cluster, NodeStates, REPORT_MAX, name_of},
     context::NodeContext,
     peer::{BackupQuery, PeerQuery, PeerResponse, QueryError, TransferReport, TransferRole},
     security::volume_keys,
@@ -72,8 +72,11 @@ pub(in crate::api) async fn list(context: &NodeContext, only: Option<&str>) -> V
         only.is_none_or(|only| only == name || only == id.to_string())
     };
     let volumes: Vec<_> = catalogue.volumes_with_backups().filter(is_wanted).collect();
-    let mut all: Vec<_> =
-        of_volumes(&context.cluster, &catalogue, &volumes).await.into_values().flatten().collect();
+    let mut all: Vec<_> = of_volumes(&context.cluster, &catalogue, &volumes, None)
+        .await
+        .into_values()
+        .flatten()
+        .collect();
     all.sort_by(|a, b| (&a.volume, &a.backup).cmp(&(&b.volume, &b.backup)));
     all
 }
@@ -86,10 +89,12 @@ fn owner(volume: &Volume) -> (VolumeId, &str) {
 }
 
 /// The transfers that use the engines of `volumes`, by their [`owner`]. It needs no leader.
+/// Their nodes are asked, unless the caller has `states` with their transfers.
 pub(in crate::api) async fn of_volumes(
     cluster: &Cluster,
     catalogue: &Catalogue,
     volumes: &[&Volume],
+    states: Option<&NodeStates>,
 ) -> BTreeMap<VolumeId, Vec<Transfer>> {
     let mut wanted = Vec::new();
     for volume in volumes {
@@ -131,8 +136,13 @@ pub(in crate::api) async fn of_volumes(
     }
     let nodes: BTreeSet<_> = wanted.iter().filter_map(|(node, ..)| *node).collect();
     let only = volumes.first().filter(|_| volumes.len() == 1).map(|volume| volume.id);
-    let ask_node =
-        |node| async move { (node, ask(cluster, node, BackupQuery::Transfers(only)).await) };
+    let ask_node = |node| async move {
+        let transfers = match states {
+            Some(states) => states.known.get(&node).map(|it| it.transfers.clone()),
+            None => Some(ask(cluster, node, BackupQuery::Transfers(only)).await),
+        };
+        (node, transfers.unwrap_or_default())
+    };
     let mut reports = BTreeMap::new();
     for (node, answer) in futures_util::future::join_all(nodes.into_iter().map(ask_node)).await {
         reports.extend(answer.into_iter().map(|it| ((Some(node), (it.volume, it.role)), it)));

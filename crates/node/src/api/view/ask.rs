@@ -1,4 +1,4 @@
-//! Queries the nodes of a scope, and makes a view without conditions from their answers.
+//! Queries the nodes once, and makes a view without conditions from their answers.
 
 use super::ClusterView;
 use crate::{
@@ -6,79 +6,77 @@ use crate::{
     context::NodeContext,
     diagnostics::diagnosis::FULL_BELOW_BYTES,
     diagnostics::diagnosis::{Conditions, Evidence},
-    frontends::portals,
-    peer::QueryError,
+    peer::{QueryError, StateRequest, Topic},
 };
 use holdfast_meta::{Catalogue, Node};
 use holdfast_types::NodeId;
 use std::{collections::BTreeMap, sync::Arc};
 
 impl ClusterView {
-    /// Fetches what describes a volume: the nodes' reports, the space of their disks, and the iSCSI
-    /// and NVMe addresses of `portal_nodes`.
+    /// Sends the `requests`. Only a node that is asked for its report can count as down.
     pub(super) async fn ask(
         context: &NodeContext,
         catalogue: &Arc<Catalogue>,
-        scope: &Scope,
-        portal_nodes: Vec<NodeId>,
+        requests: BTreeMap<NodeId, StateRequest>,
     ) -> Self {
         let cluster = &context.cluster;
-        let (mut reports, mut spaces, ()) = tokio::join!(
-            cluster.try_reports(scope),
-            cluster.disk_space(scope),
-            portals::refresh(cluster, &context.portals, portal_nodes)
-        );
+        let ask = || async {
+            let mut states = cluster.request_states(requests.clone()).await;
+            states.errors.retain(|node, _| requests[node].topics.contains(&Topic::Report));
+            states
+        };
+        let mut states = ask().await;
         // A link that has just failed has no detour yet, and its far end would look down.
-        let mut missing = Vec::new();
-        for (node, report) in &reports {
-            if matches!(report, Err(QueryError::TimedOut { .. } | QueryError::Connection(_))) {
-                missing.push(*node);
-            }
-        }
+        let missing = states.errors.iter().filter(|(_, error)| {
+            matches!(error, QueryError::TimedOut { .. } | QueryError::Connection(_))
+        });
+        let missing: Vec<NodeId> = missing.map(|(node, _)| *node).collect();
         if cluster.find_detours(missing).await {
-            (reports, spaces) = tokio::join!(cluster.try_reports(scope), cluster.disk_space(scope));
+            states = ask().await;
         }
+        context.portals.record(cluster.me.id, &states);
+        let spaces = states.spaces();
         let full_parts =
             spaces.iter().filter(|it| it.free_bytes < FULL_BELOW_BYTES).map(|it| it.disk).collect();
         let mut spaces = crate::storage::space::by_drive(spaces);
         // The view finds a replica's space by binary search.
         spaces.iter_mut().for_each(|space| space.replicas.sort_unstable());
         let mut silent_ms = BTreeMap::new();
-        for (node, report) in &reports {
-            if report.is_err()
-                && let Some(ms) = cluster.silent_ms(*node).await
-            {
-                silent_ms.insert(*node, ms);
-            }
+        for node in states.errors.keys() {
+            silent_ms.extend(cluster.silent_ms(*node).await.map(|ms| (*node, ms)));
         }
         Self {
             me: Node { is_compute: cluster.meta.is_compute(), ..Node::from((*cluster.me).clone()) },
             catalogue: catalogue.clone(),
             meta: cluster.meta.status(),
-            reports,
+            snapshot_bytes: states.snapshot_bytes(),
+            states,
             spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
             full_parts,
             silent_ms,
             unopened: context.disks.unopened(),
             fill_limits: context.rules.fill_limits,
             portals: context.portals.clone(),
-            snapshot_bytes: BTreeMap::new(),
             trash_bytes: BTreeMap::new(),
-            metadata_faults: BTreeMap::new(),
             presence: BTreeMap::new(),
             evidence: Evidence::default(),
             conditions: Conditions::default(),
         }
     }
 
-    /// Like [`Self::ask`], and also fetches what describes nodes and disks: the space of snapshots
-    /// and of the trash, metadata faults, and the presence of compute nodes.
+    /// Asks the nodes of `scope` for all that describes nodes and disks, and for `further` topics.
     pub(super) async fn ask_with_details(
         context: &NodeContext,
         catalogue: &Arc<Catalogue>,
         scope: &Scope,
+        further: &[Topic],
     ) -> Self {
-        let (cluster, nodes) = (&context.cluster, Vec::from_iter(scope.nodes()));
+        let cluster = &context.cluster;
+        let mut topics = vec![Topic::Report, Topic::Spaces, Topic::Faults, Topic::Portals];
+        topics.extend((catalogue.snapshot_count() > 0).then_some(Topic::SnapshotBytes));
+        topics.extend(further);
+        let requests = scope.requests(&topics);
+        let lists_all = requests.values().all(|it| it.stripes.is_none());
         let has_compute = catalogue.all_nodes().any(|node| node.is_compute);
         let presence = async {
             match has_compute {
@@ -86,13 +84,8 @@ impl ClusterView {
                 false => BTreeMap::new(),
             }
         };
-        let (view, snapshot_bytes, metadata_faults, presence) = tokio::join!(
-            Self::ask(context, catalogue, scope, nodes.clone()),
-            cluster.snapshot_space(nodes.clone()),
-            cluster.metadata_faults(nodes),
-            presence
-        );
-        let trash_bytes = view.measure_trash(cluster).await;
-        Self { snapshot_bytes, trash_bytes, metadata_faults, presence, ..view }
+        let (view, presence) = tokio::join!(Self::ask(context, catalogue, requests), presence);
+        let trash_bytes = view.measure_trash(cluster, lists_all).await;
+        Self { trash_bytes, presence, ..view }
     }
 }

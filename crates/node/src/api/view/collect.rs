@@ -15,10 +15,12 @@ use crate::{
     api::{backups::transfers, errors, snapshots},
     cluster::{Cluster, SCOPE_VOLUMES_MAX, Scope},
     context::NodeContext,
+    controllers::repair,
     diagnostics::{
         diagnosis::{Conditions, Evidence, Focus},
         long_waits,
     },
+    peer::{StateRequest, Topic},
 };
 use holdfast_api::types::{ErrorBody, ReplicaState, VolumeStatus};
 use holdfast_meta::{Catalogue, Volume};
@@ -55,7 +57,7 @@ impl ClusterView {
     pub(in crate::api) async fn without_volumes(context: &NodeContext) -> Self {
         let catalogue = context.cluster.catalogue();
         let scope = scope_of_cluster(&context.cluster, &catalogue, None);
-        Self::ask_with_details(context, &catalogue, &scope).await
+        Self::ask_with_details(context, &catalogue, &scope, &[]).await
     }
 
     /// Describes the volume, or the snapshot, with this name.
@@ -68,9 +70,7 @@ impl ClusterView {
         let placeholder = snapshots::views::placeholder(&catalogue, name);
         let volume = catalogue.find_volume(name).or(placeholder.as_ref());
         let volume = volume.ok_or_else(|| errors::no_volume(name))?;
-        let serving = volume.serving_nodes().collect();
-        let status =
-            Self::describe(context, &catalogue, &[volume], serving, None).await.status(volume);
+        let status = Self::describe(context, &catalogue, &[volume], None).await.status(volume);
         if placeholder.is_none() {
             return Ok(status);
         }
@@ -90,46 +90,47 @@ impl ClusterView {
         catalogue: &Arc<Catalogue>,
         volumes: &[&Volume],
     ) -> Vec<VolumeStatus> {
-        let nodes = with_volumes(Scope::default(), catalogue, volumes).nodes().collect();
-        let view = Self::describe(context, catalogue, volumes, nodes, None).await;
+        let view = Self::describe(context, catalogue, volumes, None).await;
         volumes.iter().map(|volume| view.status(volume)).collect()
     }
 
-    /// Asks only the nodes of `volumes`, so no other conditions are complete. It also refreshes the
-    /// iSCSI and NVMe addresses of `portal_nodes`. A view for a `restricted` node ignores the paths of
-    /// the other restricted nodes.
+    /// Asks only the nodes of `volumes`, so no other conditions are complete. A view for a
+    /// `restricted` node ignores the paths of the other restricted nodes.
     pub(super) async fn describe(
         context: &NodeContext,
         catalogue: &Arc<Catalogue>,
         volumes: &[&Volume],
-        portal_nodes: Vec<NodeId>,
         restricted: Option<NodeId>,
     ) -> Self {
         let focus = Focus::Cluster(volumes.len() as u64);
         let scope = with_volumes(Scope::default(), catalogue, volumes);
-        let serving: BTreeSet<NodeId> = volumes.iter().flat_map(|it| it.serving_nodes()).collect();
-        let (view, transfers, (long_waits, mut cut_off_users, unknown_waits)) = tokio::join!(
-            Self::ask(context, catalogue, &scope, portal_nodes),
-            transfers::of_volumes(&context.cluster, catalogue, volumes),
-            long_waits::fetch(&context.cluster, serving.into_iter().collect())
+        let serving = volumes.iter().flat_map(|it| it.serving_nodes());
+        let serving: BTreeSet<NodeId> = serving.chain([context.cluster.me.id]).collect();
+        let mut requests = scope.requests(&[Topic::Report, Topic::Spaces, Topic::PathFaults]);
+        for node in &serving {
+            let request = requests.entry(*node).or_insert_with(|| StateRequest::of([]));
+            request.topics.extend([Topic::Waits, Topic::Portals]);
+            request.topics.extend((*node == context.cluster.me.id).then_some(Topic::PathFaults));
+        }
+        let (view, transfers) = tokio::join!(
+            Self::ask(context, catalogue, requests),
+            transfers::of_volumes(&context.cluster, catalogue, volumes, None),
         );
+        let (long_waits, mut cut_off_users, unknown_waits) =
+            long_waits::by_volume(catalogue, &view.states, serving);
         cut_off_users.retain(|_, users| {
             users.retain(|user| restricted.is_none_or(|node| node == user.0));
             !users.is_empty()
         });
         let mut evidence = view.to_evidence(context, volumes, Some(volumes), transfers);
         // The paths show whether the silent nodes are down, or this node is cut off from them.
-        let answering: Vec<NodeId> = scope.nodes().filter(|it| evidence.is_up(*it)).collect();
         // They also show why a replica is not created.
         let is_creating = evidence
             .volumes
             .iter()
             .any(|volume| volume.replicas.iter().any(|it| it.state == ReplicaState::Creating));
-        if is_creating || !unknown_waits.is_empty() || answering.len() < view.reports.len() {
-            let mut path_faults = context.cluster.path_faults(answering).await;
-            for (id, node) in &mut evidence.nodes {
-                node.path_faults = path_faults.remove(id).unwrap_or_default();
-            }
+        if is_creating || !unknown_waits.is_empty() || !view.states.errors.is_empty() {
+            view.add_path_faults(&mut evidence);
         }
         view.with_conditions(
             context,
@@ -147,50 +148,45 @@ impl ClusterView {
         focus: Focus,
     ) -> Self {
         let cluster = &context.cluster;
-        let scope = scope_of_cluster(cluster, catalogue, Some(volumes));
         let (only, with_backups) = match focus {
             Focus::Volume => (Some(volumes), volumes.to_vec()),
             Focus::Cluster(_) => (None, catalogue.volumes_with_backups().collect()),
         };
-        // Boxing the two large futures keeps this one small.
-        let (
-            view,
-            transfers,
-            drains,
-            mut vitals,
-            mut path_faults,
-            duplicate_nodes,
-            (long_waits, cut_off_users, unknown_waits),
-        ) = tokio::join!(
-            Box::pin(Self::ask_with_details(context, catalogue, &scope)),
-            transfers::of_volumes(cluster, catalogue, &with_backups),
-            Box::pin(drains::unfinished(context, catalogue)),
-            cluster.vitals(scope.nodes().collect()),
-            cluster.path_faults(scope.nodes().collect()),
-            Box::pin(cluster.duplicate_nodes(scope.nodes().collect())),
-            long_waits::fetch(cluster, scope.nodes().collect())
-        );
-        let mut evidence = view.to_evidence(context, volumes, only, transfers);
-        for (id, node) in &mut evidence.nodes {
-            node.vitals = vitals.remove(id);
-            node.path_faults = path_faults.remove(id).unwrap_or_default();
+        let mut topics = vec![Topic::Vitals, Topic::PathFaults, Topic::Waits, Topic::Exposure];
+        topics.extend((!with_backups.is_empty()).then_some(Topic::Transfers));
+        let mut scope = scope_of_cluster(cluster, catalogue, Some(volumes));
+        // Only the planner knows what keeps a drain from finishing, and it needs every volume.
+        let drains = drains::remaining(catalogue);
+        if !drains.is_empty() {
+            topics.extend(repair::topics(catalogue));
+            scope = Scope::everything(scope.nodes());
         }
+        let view = Box::pin(Self::ask_with_details(context, catalogue, &scope, &topics)).await;
+        let states = &view.states;
+        let transfers =
+            transfers::of_volumes(cluster, catalogue, &with_backups, Some(states)).await;
+        let drains = drains::with_obstacles(context, catalogue, states, drains);
+        let (long_waits, cut_off_users, unknown_waits) =
+            long_waits::by_volume(catalogue, states, scope.nodes());
+        let mut evidence = view.to_evidence(context, volumes, only, transfers);
+        view.add_path_faults(&mut evidence);
         if matches!(focus, Focus::Cluster(_)) {
             Box::pin(failover_keys::check(cluster, catalogue, &mut evidence)).await;
         }
         view.with_conditions(
             context,
-            Evidence {
-                focus,
-                drains,
-                duplicate_nodes,
-                long_waits,
-                cut_off_users,
-                unknown_waits,
-                ..evidence
-            },
+            Evidence { focus, drains, long_waits, cut_off_users, unknown_waits, ..evidence },
         )
         .await
+    }
+
+    fn add_path_faults(&self, evidence: &mut Evidence) {
+        for (id, state) in &self.states.known {
+            evidence
+                .nodes
+                .entry(*id)
+                .and_modify(|it| it.path_faults.clone_from(&state.path_faults));
+        }
     }
 
     async fn with_conditions(self, context: &NodeContext, mut evidence: Evidence) -> Self {

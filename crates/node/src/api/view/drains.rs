@@ -1,23 +1,24 @@
 //! Finds what is left of each drain, and what keeps it from finishing.
 
 use crate::{
-    context::NodeContext, controllers::repair::RepairController,
+    cluster::NodeStates, context::NodeContext, controllers::repair,
     diagnostics::diagnosis::DrainEvidence, peer::Subject,
 };
 use holdfast_meta::{Catalogue, SchedulingState, TagOwner, repair_controller::preview};
 use std::collections::BTreeMap;
 
-/// Asks the repair controller's planner about each drain that has something left to move.
-pub(super) async fn unfinished(
+/// Asks the repair controller's planner about each drain that has something `left` to move. The
+/// `states` must cover all volumes and [`repair::topics`].
+pub(super) fn with_obstacles(
     context: &NodeContext,
     catalogue: &Catalogue,
+    states: &NodeStates,
+    left: BTreeMap<TagOwner, DrainEvidence>,
 ) -> BTreeMap<Subject, DrainEvidence> {
-    let left = remaining(catalogue);
     if left.is_empty() {
         return BTreeMap::new();
     }
-    let observed =
-        RepairController::observe_cluster(&context.cluster, context.rules, catalogue).await;
+    let observed = repair::observed_state(catalogue, states, context.rules);
     let planned = left.into_iter().map(|(target, drain)| {
         let stuck = preview::drain(catalogue, &observed, context.rules, target).stuck;
         // Ignore volumes whose engine is moving, because a handover makes them briefly unavailable.
@@ -38,7 +39,7 @@ pub(super) async fn unfinished(
 }
 
 /// Counts the replicas and engines that are still on draining nodes and disks.
-fn remaining(catalogue: &Catalogue) -> BTreeMap<TagOwner, DrainEvidence> {
+pub(super) fn remaining(catalogue: &Catalogue) -> BTreeMap<TagOwner, DrainEvidence> {
     let mut left = BTreeMap::<TagOwner, DrainEvidence>::new();
     for node in catalogue.nodes().filter(|it| it.scheduling_state == SchedulingState::Draining) {
         left.entry(TagOwner::Node(node.id)).or_default().engines =

@@ -4,6 +4,7 @@ use super::{ClusterView, has_health, stale_reason};
 use crate::{
     api::{backups::transfers, qos},
     clock::now_ms,
+    cluster::Cluster,
     context::NodeContext,
     diagnostics::diagnosis::{
         BackupEvidence, DiskEvidence, Evidence, NodeEvidence, ReplicaEvidence, StripeEvidence,
@@ -12,7 +13,7 @@ use crate::{
 };
 use holdfast_api::types::{DiskFullness, DiskStatus, SHARE_STATE_LABEL, Transfer, VolumeState};
 use holdfast_meta::{LifecyclePhase, Node, StripeRef, Volume, placement};
-use holdfast_types::{DriveId, NodeId, VolumeId, waits::Dependency};
+use holdfast_types::{DriveId, NodeId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ClusterView {
@@ -68,7 +69,7 @@ impl ClusterView {
             stale: stale_reason(&self.meta)
                 .or_else(|| self.minority())
                 .map(|it| context.cluster.with_start_obstacle(it)),
-            is_store_hung: self.is_store_hung(),
+            is_store_hung: self.is_store_hung(&context.cluster),
             has_store_failed: self.meta.failed.is_some() && self.has_other_voters(),
             nodes: nodes.map(|node| (node.id, self.node_evidence(node))).chain(silent).collect(),
             idle_nodes: idle_nodes.collect(),
@@ -80,6 +81,7 @@ impl ClusterView {
             backups: backups.collect(),
             task_names: self.task_names(history.tasks.keys().map(|(subject, _)| subject), only),
             history,
+            duplicate_nodes: self.duplicate_nodes(),
             changes: self.changes(only),
             ..Evidence::default()
         }
@@ -111,9 +113,18 @@ impl ClusterView {
     /// themselves.
     fn minority(&self) -> Option<String> {
         let voters = &self.meta.voters;
-        let silent = voters.iter().filter(|it| self.reports.get(it).is_some_and(Result::is_err));
+        let silent = voters.iter().filter(|it| self.states.errors.contains_key(it));
         (self.meta.leader != Some(self.me.id) && 2 * silent.count() > voters.len())
             .then(|| "a majority of the metadata group does not respond to this node".to_owned())
+    }
+
+    /// The restricted nodes that run twice, each with its name and the refused address.
+    fn duplicate_nodes(&self) -> BTreeMap<NodeId, (String, String)> {
+        let vitals = self.states.known.values().flat_map(|it| &it.vitals);
+        let named = |(id, from): &(NodeId, String)| {
+            Some((*id, (self.catalogue.node(*id)?.name.clone(), from.clone())))
+        };
+        vitals.flat_map(|it| &it.duplicate_nodes).filter_map(named).collect()
     }
 
     fn has_other_voters(&self) -> bool {
@@ -121,12 +132,8 @@ impl ClusterView {
     }
 
     /// A store also waits while it is full or has failed, which has its own reports.
-    fn is_store_hung(&self) -> bool {
-        self.meta.failed.is_none()
-            && self.has_other_voters()
-            && holdfast_io::waits::overdue()
-                .iter()
-                .any(|it| it.dependency == Dependency::MetadataStore)
+    fn is_store_hung(&self, cluster: &Cluster) -> bool {
+        self.meta.failed.is_none() && self.has_other_voters() && cluster.is_store_hung()
     }
 
     fn node_evidence(&self, node: &Node) -> NodeEvidence {
@@ -135,9 +142,10 @@ impl ClusterView {
             address: node.peer.clone(),
             zone: node.zone.clone(),
             is_voter: self.meta.voters.contains(&node.id),
-            down: self.reports.get(&node.id).and_then(|it| Some(it.as_ref().err()?.to_string())),
+            down: self.states.errors.get(&node.id).map(ToString::to_string),
             silent_ms: self.silent_ms.get(&node.id).copied(),
-            metadata_fault: self.metadata_faults.get(&node.id).cloned(),
+            metadata_fault: self.metadata_fault(node.id),
+            vitals: self.states.vitals(node.id).cloned(),
             ..NodeEvidence::default()
         }
     }
@@ -176,6 +184,7 @@ impl ClusterView {
             doubt: stripe.doubts.get(&replica.replica).copied(),
         });
         let is_short = stripe.set.all().count() < stripe.wanted_replicas().into();
+        let report = stripe.volume.attached.and_then(|it| self.report(it.node));
         StripeEvidence {
             id: stripe.id,
             name: stripe.volume.shown_name(),
@@ -189,6 +198,7 @@ impl ClusterView {
             awaits_revert: stripe.volume.revert.is_some(),
             missing_stripes: stripe.volume.missing_stripes().map(|it| it.place().index).collect(),
             not_serving: self.why_not_serving(stripe),
+            obstacle: report.and_then(|it| it.obstacle(stripe.id)).map(|it| it.kind),
             share_error: self.share_error(stripe.volume),
             replicas_wanted: stripe.wanted_replicas().into(),
             min_replicas: self.catalogue.minimum_in_force(stripe).into(),
@@ -211,8 +221,7 @@ impl ClusterView {
         if state != VolumeState::Serving {
             return Some(state.to_string());
         }
-        let (_, reason) = self.report(node)?.waiting.iter().find(|(id, _)| *id == stripe.id)?;
-        Some(format!("it {reason}"))
+        Some(format!("it {}", self.report(node)?.obstacle(stripe.id)?))
     }
 
     fn waiting_maintenance(&self, stripe: StripeRef<'_>) -> Option<(NodeId, String)> {
@@ -220,7 +229,7 @@ impl ClusterView {
         let Some(report) = self.report(node) else {
             return Some((node, VolumeState::Unreachable.to_string()));
         };
-        let reason = report.waiting.iter().find(|(id, _)| *id == stripe.id).map(|it| it.1.clone());
+        let reason = report.obstacle(stripe.id).map(ToString::to_string);
         let state = match report.engine(stripe.id).map(|it| &it.state) {
             Some(VolumeState::Serving) => return None,
             Some(state) if reason.is_none() => state.clone(),
@@ -241,7 +250,7 @@ impl ClusterView {
         let holder = self.catalogue.attached_node(volume)?;
         let is_current = attachment == self.catalogue.attachment_no(volume.id).get().to_string();
         let is_gone = volume.stripes().filter_map(|it| self.engine(it)).all(|it| it.sessions == 0)
-            || self.reports.get(&holder).is_some_and(Result::is_err);
+            || self.states.errors.contains_key(&holder);
         (is_current && is_gone)
             .then(|| format!("its server on {} is not connected", self.name(holder)))
     }

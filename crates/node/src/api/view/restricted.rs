@@ -35,7 +35,7 @@ impl ClusterView {
         node: &Node,
         volumes: &[&Volume],
     ) -> Status {
-        let view = Self::describe(context, catalogue, volumes, Vec::new(), Some(node.id)).await;
+        let view = Self::describe(context, catalogue, volumes, Some(node.id)).await;
         let generation = catalogue.trust_store().generation();
         Status {
             version: String::new(),

@@ -2,29 +2,23 @@
 //! decides nothing about health, and may select too many.
 
 use crate::{
-    api::diagnostics::ask,
-    cluster::{Cluster, REPORT_MAX, Scope},
+    cluster::{Cluster, Scope},
     diagnostics::diagnosis::FULL_BELOW_BYTES,
-    peer::{DiagnosticsQuery, DiagnosticsResponse},
+    peer::Topic,
 };
-use futures_util::future::join_all;
 use holdfast_api::types::SHARE_STATE_LABEL;
 use holdfast_meta::{StripeRef, Volume};
 use holdfast_types::{StripeId, VolumeId};
 use std::collections::BTreeSet;
 
 pub(super) async fn find(cluster: &Cluster) -> BTreeSet<VolumeId> {
-    let nodes = cluster.node_ids();
-    let asked: Vec<_> = nodes
-        .iter()
-        .map(|it| ask(cluster, *it, DiagnosticsQuery::Exceptions, REPORT_MAX))
-        .collect();
-    let scope = Scope::disks(nodes.clone());
-    let (answers, spaces) = tokio::join!(join_all(asked), cluster.disk_space(&scope));
+    let scope = Scope::disks(cluster.node_ids());
+    let states = cluster.states(&scope, &[Topic::Exceptions, Topic::Spaces]).await;
+    let spaces = states.spaces();
     let (mut answered, mut good_disks) = (BTreeSet::new(), BTreeSet::new());
     let (mut replicas, mut suspects) = (BTreeSet::new(), BTreeSet::new());
-    for (node, answer) in nodes.into_iter().zip(answers) {
-        let Ok(DiagnosticsResponse::Exceptions(found)) = answer else { continue };
+    for (node, state) in states.known {
+        let Some(found) = state.exceptions else { continue };
         answered.insert(node);
         good_disks.extend(found.disks.iter().filter(|(_, failed)| !failed).map(|(disk, _)| *disk));
         replicas.extend(found.absent.into_iter().chain(found.suspect));

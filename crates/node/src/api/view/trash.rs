@@ -7,11 +7,17 @@ use holdfast_types::DriveId;
 use std::collections::BTreeMap;
 
 impl ClusterView {
-    /// Asks only the nodes of such drives, so it normally sends no query.
-    pub(super) async fn measure_trash(&self, cluster: &Cluster) -> BTreeMap<DriveId, u64> {
+    /// Unless the view `lists_all` replicas, this asks the nodes of such drives. Normally there are none.
+    pub(super) async fn measure_trash(
+        &self,
+        cluster: &Cluster,
+        lists_all: bool,
+    ) -> BTreeMap<DriveId, u64> {
         let copies = self.trash_on_short_drives();
-        let scope = Scope::everything(copies.iter().map(|it| it.node));
-        let spaces = cluster.disk_space(&scope).await;
+        let spaces = match lists_all && !copies.is_empty() {
+            true => self.states.spaces(),
+            false => cluster.disk_space(&Scope::everything(copies.iter().map(|it| it.node))).await,
+        };
         let held: BTreeMap<_, _> = spaces.into_iter().flat_map(|it| it.replicas).collect();
         let mut drives = BTreeMap::<DriveId, u64>::new();
         for copy in copies {

@@ -3,13 +3,14 @@
 use crate::{
     cluster::{BrokenPaths, Cluster, Scope},
     context::NodeContext,
+    peer::Topic,
     storage::space::utilizations,
 };
 use holdfast_meta::{
     Catalogue, PartRef, Rejected, placement,
     repair_controller::{ObservedState, shortfall_bytes},
 };
-use holdfast_types::{DiskId, DriveId, NodeId};
+use holdfast_types::{DiskId, NodeId};
 use std::collections::BTreeSet;
 
 /// Places a volume on `open` disks, and prefers those that work. Only the nodes of the first choice
@@ -35,15 +36,14 @@ pub(super) async fn choose_healthy(
     let may_fit = catalogue.drives().any(|disk| request.size_bytes <= disk.capacity_bytes);
     let (mut healthy, mut paths) = (BTreeSet::new(), BrokenPaths::default());
     for nodes in [chosen, others] {
-        let scope = Scope::disks(nodes.clone());
-        let (working, spaces, broken) = tokio::join!(
-            healthy_disks(cluster, nodes.clone()),
-            cluster.disk_space(&scope),
-            cluster.broken_paths(nodes)
-        );
-        healthy.extend(working);
-        paths.0.extend(broken.0);
-        observed.spaces.extend(utilizations(&spaces));
+        // This node's failing paths count too.
+        let scope = Scope::disks(nodes.into_iter().chain([cluster.me.id]));
+        let topics =
+            [Topic::Report, Topic::Vitals, Topic::Faults, Topic::Spaces, Topic::PathFaults];
+        let states = cluster.states(&scope, &topics).await;
+        healthy.extend(states.usable_disks());
+        paths.0.extend(states.broken_paths().0);
+        observed.spaces.extend(utilizations(&states.spaces()));
         let has_room = |disk: DiskId| {
             let here = members.iter().filter(|it| it.disk.drive() == disk.drive()).count();
             let bytes = request.size_bytes.saturating_mul(here as u64);
@@ -69,16 +69,8 @@ pub(super) async fn choose_healthy(
     Ok(second.unwrap_or(first))
 }
 
-/// The disks that neither have failed nor hang, of those `nodes` that answer and can apply changes.
+/// The disks of `nodes` that can take a replica.
 pub(super) async fn healthy_disks(cluster: &Cluster, nodes: Vec<NodeId>) -> BTreeSet<DiskId> {
-    let scope = Scope::disks(nodes.clone());
-    let (mut reports, vitals) = tokio::join!(cluster.reports(&scope), cluster.vitals(nodes));
-    reports.retain(|node, _| !vitals.get(node).is_some_and(|it| it.is_store_hung()));
-    let paces = vitals.values().flat_map(|it| &it.disk_paces);
-    let hung: BTreeSet<DriveId> = paces.filter(|it| it.1.is_hung).map(|it| it.0).collect();
-    let disks = reports.values().flat_map(|report| &report.disks);
-    disks
-        .filter(|disk| disk.failure.is_none() && !hung.contains(&disk.disk.drive()))
-        .map(|disk| disk.disk)
-        .collect()
+    let topics = [Topic::Report, Topic::Vitals, Topic::Faults];
+    cluster.states(&Scope::disks(nodes), &topics).await.usable_disks()
 }

@@ -1,7 +1,10 @@
 //! Why an attach has failed, and how soon it is tried again.
 
 use super::RETRY_MAX;
-use crate::controllers::snapshots;
+use crate::{
+    controllers::snapshots,
+    peer::{Obstacle, ObstacleKind},
+};
 use holdfast_engine::{
     core::StopReason,
     runtime::{AttachError, ShardGone},
@@ -39,6 +42,18 @@ pub(super) enum AttachFailure {
 }
 
 impl AttachFailure {
+    /// The reason that clients and other nodes get.
+    pub(super) fn obstacle(&self) -> Obstacle {
+        let kind = match self {
+            Self::Key(_) => ObstacleKind::Key,
+            Self::KeyLost => ObstacleKind::KeyLost,
+            Self::Epoch(_) | Self::UnexpectedGrant(_) => ObstacleKind::Epoch,
+            Self::Diverged(_) => ObstacleKind::Diverged,
+            Self::Engine(_) | Self::Shard(_) | Self::Check(_) => ObstacleKind::Engine,
+        };
+        Obstacle::new(kind, self)
+    }
+
     /// The longest pause before the next attempt.
     pub(super) fn backoff_max(&self) -> Duration {
         match self {

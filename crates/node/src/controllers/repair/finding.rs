@@ -1,10 +1,12 @@
 //! Classifies a replica from the nodes' reports. `docs/healing.md` has the same table.
 
-use crate::peer::{MemberReport, NodeReport, ReplicaReport, Vitals};
+use crate::{
+    cluster::NodeStates,
+    peer::{MemberReport, ReplicaReport},
+};
 use holdfast_api::types::{ReplicaState, VolumeState};
 use holdfast_meta::{Catalogue, ReplicaMember, StripeRef};
-use holdfast_types::{Lsn, NodeId};
-use std::collections::BTreeMap;
+use holdfast_types::Lsn;
 
 /// A streaming replica that lags by at most this many records counts as in sync. It will soon catch
 /// up even if the other replicas fail, and an engine would also accept it as a voter.
@@ -34,17 +36,8 @@ pub(super) enum Finding {
     DiskFailed,
 }
 
-/// Changes whenever a replica makes progress: its last LSN, and its [`Vitals::rebuild_mark`].
+/// Changes whenever a replica makes progress: its last LSN, and its [`crate::peer::Vitals::rebuild_mark`].
 pub(super) type ProgressMark = (Option<Lsn>, u64);
-
-/// The answers of the nodes that responded.
-#[derive(Default)]
-pub(super) struct Answers {
-    pub(super) reports: BTreeMap<NodeId, NodeReport>,
-    pub(super) vitals: BTreeMap<NodeId, Vitals>,
-    /// These are queried only while an engine may move, or a path of this node fails.
-    pub(super) broken_paths: crate::cluster::BrokenPaths,
-}
 
 /// Whether a replica streams and is close to `commit`. Under load, the slowest replica always lags
 /// by a few records.
@@ -53,67 +46,65 @@ pub(super) fn is_in_sync(member: &MemberReport, commit: Lsn) -> bool {
         && commit.get().saturating_sub(member.matched.get()) <= LAG_RECORDS_MAX
 }
 
-impl Answers {
-    pub(super) fn classify(
-        &self,
-        catalogue: &Catalogue,
-        stripe: StripeRef<'_>,
-        copy: &ReplicaMember,
-    ) -> Finding {
-        let Some(report) = self.reports.get(&copy.node) else { return Finding::Unreachable };
-        let held = report.replica(copy.replica);
-        match report.disks.iter().find(|it| it.disk == copy.disk) {
-            None => return Finding::Missing,
-            Some(disk) if disk.failure.is_some() => return Finding::DiskFailed,
-            Some(_) if copy.ready && held.is_none() => return Finding::Missing,
-            Some(_) => {}
-        }
-        let rebuilding = || {
-            let mark = self.vitals.get(&copy.node).map(|it| it.rebuild_mark(stripe.id));
-            Finding::Rebuilding(mark.map(|mark| (held.map(|it| it.last), mark)))
+pub(super) fn classify(
+    states: &NodeStates,
+    catalogue: &Catalogue,
+    stripe: StripeRef<'_>,
+    copy: &ReplicaMember,
+) -> Finding {
+    let Some(report) = states.report(copy.node) else { return Finding::Unreachable };
+    let held = report.replica(copy.replica);
+    match report.disks.iter().find(|it| it.disk == copy.disk) {
+        None => return Finding::Missing,
+        Some(disk) if disk.failure.is_some() => return Finding::DiskFailed,
+        Some(_) if copy.ready && held.is_none() => return Finding::Missing,
+        Some(_) => {}
+    }
+    let rebuilding = || {
+        let mark = states.vitals(copy.node).map(|it| it.rebuild_mark(stripe.id));
+        Finding::Rebuilding(mark.map(|mark| (held.map(|it| it.last), mark)))
+    };
+    let Some((member, commit)) = seen_by_engine(states, catalogue, stripe, copy) else {
+        return match held.filter(|_| copy.ready) {
+            None => rebuilding(),
+            Some(held) if is_outdated(states, stripe, held) => Finding::Outdated,
+            Some(_) => Finding::Idle,
         };
-        let Some((member, commit)) = self.seen_by_engine(catalogue, stripe, copy) else {
-            return match held.filter(|_| copy.ready) {
-                None => rebuilding(),
-                Some(held) if self.is_outdated(stripe, held) => Finding::Outdated,
-                Some(_) => Finding::Idle,
-            };
-        };
-        match member.state {
-            ReplicaState::Streaming if is_in_sync(member, commit) => Finding::InSync,
-            ReplicaState::Slow => Finding::Slow,
-            ReplicaState::Lost => Finding::Abandoned,
-            ReplicaState::Streaming
-            | ReplicaState::Joining
-            | ReplicaState::CatchingUp
-            | ReplicaState::Down => rebuilding(),
-            // No engine of this release reports these. Judging by progress deletes nothing.
-            ReplicaState::AtRisk
-            | ReplicaState::Idle
-            | ReplicaState::Creating
-            | ReplicaState::Suspect
-            | ReplicaState::Deleting
-            | ReplicaState::Unreachable
-            | ReplicaState::Other(_) => rebuilding(),
-        }
+    };
+    match member.state {
+        ReplicaState::Streaming if is_in_sync(member, commit) => Finding::InSync,
+        ReplicaState::Slow => Finding::Slow,
+        ReplicaState::Lost => Finding::Abandoned,
+        ReplicaState::Streaming
+        | ReplicaState::Joining
+        | ReplicaState::CatchingUp
+        | ReplicaState::Down => rebuilding(),
+        // No engine of this release reports these. Judging by progress deletes nothing.
+        ReplicaState::AtRisk
+        | ReplicaState::Idle
+        | ReplicaState::Creating
+        | ReplicaState::Suspect
+        | ReplicaState::Deleting
+        | ReplicaState::Unreachable
+        | ReplicaState::Other(_) => rebuilding(),
     }
+}
 
-    /// The replica and the commit LSN, according to the engine of the current epoch if it serves.
-    fn seen_by_engine(
-        &self,
-        catalogue: &Catalogue,
-        stripe: StripeRef<'_>,
-        copy: &ReplicaMember,
-    ) -> Option<(&MemberReport, Lsn)> {
-        let engine = self.reports.get(&catalogue.engine_node(stripe.volume)?)?.engine(stripe.id)?;
-        let member = engine.members.iter().find(|it| it.replica == copy.replica)?;
-        (engine.state == VolumeState::Serving && engine.epoch >= stripe.volume.epoch)
-            .then_some((member, engine.commit))
-    }
+/// The replica and the commit LSN, according to the engine of the current epoch if it serves.
+fn seen_by_engine<'a>(
+    states: &'a NodeStates,
+    catalogue: &Catalogue,
+    stripe: StripeRef<'_>,
+    copy: &ReplicaMember,
+) -> Option<(&'a MemberReport, Lsn)> {
+    let engine = states.report(catalogue.engine_node(stripe.volume)?)?.engine(stripe.id)?;
+    let member = engine.members.iter().find(|it| it.replica == copy.replica)?;
+    (engine.state == VolumeState::Serving && engine.epoch >= stripe.volume.epoch)
+        .then_some((member, engine.commit))
+}
 
-    fn is_outdated(&self, stripe: StripeRef<'_>, held: &ReplicaReport) -> bool {
-        let voters = stripe.set.members.iter();
-        let mut voters = voters.filter_map(|it| self.reports.get(&it.node)?.replica(it.replica));
-        held.suspect || held.fetched > held.last || voters.any(|other| other.commit > held.last)
-    }
+fn is_outdated(states: &NodeStates, stripe: StripeRef<'_>, held: &ReplicaReport) -> bool {
+    let voters = stripe.set.members.iter();
+    let mut voters = voters.filter_map(|it| states.report(it.node)?.replica(it.replica));
+    held.suspect || held.fetched > held.last || voters.any(|other| other.commit > held.last)
 }

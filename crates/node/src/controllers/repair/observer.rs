@@ -1,17 +1,17 @@
-//! Turns the nodes' answers into the planner's input, and times how long each fault has lasted. It
+//! Turns the nodes' states into the planner's input, and times how long each fault has lasted. It
 //! performs no I/O.
 
 #[cfg(test)]
 mod tests;
 
 use super::{
-    finding::{Answers, Finding, ProgressMark, is_in_sync},
-    stuck::volumes_of,
+    finding::{Finding, ProgressMark, classify, is_in_sync},
+    stuck::{avoid_unfit_nodes, awaits_engine, unable_nodes, volumes_of},
 };
-use crate::storage::space::{SpaceReport, utilizations};
+use crate::{cluster::NodeStates, storage::space::utilizations};
 use holdfast_api::types::VolumeState;
 use holdfast_meta::{
-    Catalogue, ReplicaMember, StripeRef,
+    Catalogue, FeatureLevel, ReplicaMember, StripeRef,
     repair_controller::{HUNG_LEARNER_MS, ObservedState, RepairPolicy},
 };
 use holdfast_types::{NodeId, ReplicaId, StripeId, VolumeId};
@@ -63,18 +63,20 @@ impl Observer {
     pub(super) fn observe(
         &mut self,
         (catalogue, stripes): (&Catalogue, &[StripeRef<'_>]),
-        (answers, spaces): (&Answers, &[SpaceReport]),
+        states: &NodeStates,
         rules: RepairPolicy,
         now: Instant,
     ) -> ObservedState {
-        let (mut observed, reports) = (ObservedState::default(), &answers.reports);
+        let (spaces, paths) = (states.spaces(), states.broken_paths());
+        let reports: BTreeMap<_, _> = states.reports().collect();
+        let disk_moves = catalogue.feature_level() >= FeatureLevel::V3;
+        let mut observed = ObservedState { disk_moves, ..ObservedState::default() };
         let elapsed_ms = |since: Instant| (now - since).as_millis() as u64;
-        observed.spaces = utilizations(spaces);
+        observed.spaces = utilizations(&spaces);
         observed.held_bytes.extend(spaces.iter().flat_map(|it| it.replicas.iter().copied()));
         let working = reports.values().flat_map(|it| &it.disks).filter(|it| it.failure.is_none());
         observed.disks = working.map(|disk| (disk.disk, disk.free_bytes)).collect();
-        let paces = answers.vitals.values().flat_map(|it| &it.disk_paces);
-        observed.hung_drives = paces.filter(|it| it.1.is_hung).map(|it| it.0).collect();
+        observed.hung_drives = states.hung_drives();
 
         self.silent.retain(|node, _| !reports.contains_key(node));
         for node in catalogue.active_nodes().filter(|node| !reports.contains_key(&node.id)) {
@@ -88,18 +90,18 @@ impl Observer {
         self.unstarted.retain(|stripe, _| observed.unstarted_ms.contains_key(stripe));
 
         let awaited = std::mem::take(&mut self.awaited);
-        for volume in volumes_of(stripes).filter(|it| answers.awaits_engine(catalogue, it)) {
-            let unfit = answers.unfit_nodes(volume);
+        for volume in volumes_of(stripes).filter(|it| awaits_engine(states, catalogue, it)) {
+            let unfit = unable_nodes((states, &paths), volume);
             let since = awaited.get(&volume.id).copied().flatten().unwrap_or(now);
             self.awaited.insert(volume.id, unfit.is_some().then_some(since));
             if let Some(unfit) = unfit
                 && (elapsed_ms(since) >= rules.take_over_after_ms.max(STUCK_MS)
                     || volume
                         .engine_move
-                        .is_some_and(|to| answers.vitals.contains_key(&to) && !unfit.contains(&to)))
+                        .is_some_and(|to| states.vitals(to).is_some() && !unfit.contains(&to)))
             {
                 observed.stuck_engines.insert(volume.id);
-                observed.keyless.extend(unfit.into_iter().map(|node| (volume.id, node)));
+                observed.unfit_hosts.extend(unfit.into_iter().map(|node| (volume.id, node)));
             }
         }
 
@@ -108,7 +110,7 @@ impl Observer {
         for (stripe, copy) in
             stripes.iter().flat_map(|it| it.get().set.all().map(move |c| (*it, c)))
         {
-            let finding = answers.classify(catalogue, stripe, copy);
+            let finding = classify(states, catalogue, stripe, copy);
             let before = earlier.get(&copy.replica).copied();
             let Some(trouble) = Trouble::next(before, finding, now) else { continue };
             if finding == Finding::Slow && before.is_none_or(|it| it.finding != finding) {
@@ -133,7 +135,7 @@ impl Observer {
             let in_sync = in_sync.map(|it| it.replica).collect();
             observed.served.insert(engine.volume, in_sync);
         }
-        answers.avoid_unfit_nodes(catalogue, stripes, &mut observed);
+        avoid_unfit_nodes((states, &paths), catalogue, stripes, &mut observed);
         observed
     }
 }

@@ -1,41 +1,20 @@
-//! Observes how the disks' space is attributed, and announces moves that separate clones.
+//! Attributes the disks' space to replicas, and announces moves that separate clones.
 
-use crate::{
-    cluster::{Cluster, REPORT_MAX},
-    peer::{PeerQuery, PeerResponse, SpaceQuery, SpaceResponse},
-    storage::space::SpaceReport,
-};
+use crate::cluster::NodeStates;
 use holdfast_meta::{
     Catalogue, Command,
     repair_controller::{Footprint, ObservedState},
 };
 
-/// Adds space attribution to `observed`. `spaces` must list all replicas.
-pub(super) async fn observe(
-    cluster: &Cluster,
-    spaces: &[SpaceReport],
-    observed: &mut ObservedState,
-) {
-    for space in spaces {
+/// Adds space attribution to `observed`. The `states` must list all replicas.
+pub(super) fn attribute(states: &NodeStates, observed: &mut ObservedState) {
+    for space in states.known.values().flat_map(|it| &it.spaces) {
         let data = space.replicas.iter().map(|(_, bytes)| bytes).sum();
         observed.unattributed_bytes.insert(space.disk, space.used_bytes.saturating_sub(data));
     }
-    let catalogue = cluster.catalogue();
-    if catalogue.volumes().all(|it| it.origin.is_none()) {
-        return;
-    }
-    let answering = catalogue.storage_nodes().filter(|it| !observed.silent_ms.contains_key(&it.id));
-    let ask = |node| {
-        let cluster = cluster.clone();
-        async move { cluster.query(node, PeerQuery::SharedSpace(SpaceQuery::Layers), REPORT_MAX).await }
-    };
-    let asked: tokio::task::JoinSet<_> = answering.map(|node| ask(node.id)).collect();
-    for answer in asked.join_all().await {
-        let Ok(PeerResponse::SharedSpace(SpaceResponse::Layers(disks))) = answer else { continue };
-        for (disk, replicas) in disks {
-            for (replica, own_bytes, layers) in replicas {
-                observed.sharing.insert(disk, replica, Footprint { own_bytes, layers });
-            }
+    for (disk, replicas) in states.known.values().flat_map(|it| &it.layers) {
+        for (replica, own_bytes, layers) in replicas.iter().cloned() {
+            observed.sharing.insert(*disk, replica, Footprint { own_bytes, layers });
         }
     }
 }

@@ -186,7 +186,7 @@ fn engine_obstacle(
 ) -> Option<String> {
     let Some(engine) = report.engine(stripe.id).filter(|it| it.serving) else {
         let reason = report.waiting.iter().find(|it| it.0.volume() == stripe.volume.id);
-        return Some(reason.map_or("has not started", |it| &it.1).to_owned());
+        return Some(reason.map_or_else(|| "has not started".to_owned(), |it| it.1.to_string()));
     };
     let needed =
         usize::from(catalogue.minimum_in_force(stripe)).max(stripe.set.members.len() / 2 + 1);

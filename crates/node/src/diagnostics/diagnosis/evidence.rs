@@ -3,7 +3,8 @@
 use super::{ChangeEvidence, Component};
 use crate::diagnostics::long_waits::{CutOffUsers, LongWaits};
 use crate::peer::{
-    HealthHistory, MapCacheSample, PathFault, ProbeReport, Subject, Vitals, VolumeTrace,
+    HealthHistory, MapCacheSample, ObstacleKind, PathFault, ProbeReport, Subject, Vitals,
+    VolumeTrace,
 };
 use holdfast_api::types::{
     DiskFullness, FillStatus, ReplicaState, Transfer, VolumeBackups, VolumeQos,
@@ -126,6 +127,8 @@ pub(crate) struct StripeEvidence {
     pub(crate) missing_stripes: Vec<u8>,
     /// The volume's state, if it is attached and its engine does not answer requests.
     pub(crate) not_serving: Option<String>,
+    /// What keeps it from serving, according to its node.
+    pub(crate) obstacle: Option<ObstacleKind>,
     /// Why the volume's NFS share has no server, if it should have one.
     pub(crate) share_error: Option<String>,
     pub(crate) replicas_wanted: usize,

@@ -6,13 +6,11 @@ use super::{
     measurements::time,
     tasks::{has_paused, see_volume},
 };
+use crate::peer::ObstacleKind;
 use crate::peer::TaskKind;
 use holdfast_api::types::{Cause, DiskFullness, Measurement, ReplicaState, Severity};
 use holdfast_meta::Doubt;
 use holdfast_types::{NodeId, advice, size};
-
-/// The state of a volume whose engine cannot start without its key contains these words.
-const WAITING_FOR_KEY: &str = "waiting for its key";
 
 pub(super) fn in_sync(volume: &StripeEvidence) -> Measurement {
     measurement(
@@ -254,7 +252,8 @@ fn key(report: &mut Report<'_>, volume: &StripeEvidence) -> bool {
     let failed = volume.keys.iter().filter_map(|(node, error)| Some((*node, error.as_ref()?)));
     let mut failed: Vec<(NodeId, &String)> = failed.collect();
     if failed.is_empty() {
-        let waiting = volume.not_serving.as_ref().filter(|state| state.contains(WAITING_FOR_KEY));
+        let waiting =
+            volume.not_serving.as_ref().filter(|_| volume.obstacle == Some(ObstacleKind::Key));
         failed.extend(volume.engine.zip(waiting));
     }
     let Some((first, _)) = failed.first() else { return false };

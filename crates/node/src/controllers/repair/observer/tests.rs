@@ -3,17 +3,15 @@
 use super::*;
 use crate::{
     controllers::reconcile::tests::{VOLUME, copy, one_volume},
+    controllers::repair::plan::{self as pass, Baseline, Facts, Step},
     peer::{
-        DiskReport, EngineReport, IoCounters, MemberReport, NodeReport, RecoveryReport,
-        ReplicaReport, Vitals,
+        DiskReport, EngineReport, FaultKind, IoCounters, MemberReport, NodeReport, NodeState,
+        PathFault, RecoveryReport, ReplicaReport, Symptom, Vitals,
     },
 };
 use holdfast_api::types::ReplicaState;
 use holdfast_meta::{Command, DiskSpec, FillLimits, NodeSpec, repair_controller::plan};
-use holdfast_types::{
-    DiskId, Lsn,
-    waits::{Dependency, OverdueWait},
-};
+use holdfast_types::{DiskId, Lsn};
 use std::time::Duration;
 
 const RULES: RepairPolicy = RepairPolicy {
@@ -141,8 +139,8 @@ impl World {
         }
     }
 
-    fn answers(&self, second: u64) -> Answers {
-        let (volume, mut answers) = (self.volume(), Answers::default());
+    fn answers(&self, second: u64) -> NodeStates {
+        let (volume, mut answers) = (self.volume(), NodeStates::default());
         let has = |fault: Fault, node| self.fault == fault && node == copy(3).node;
         for disk in self.catalogue.parts().filter(|it| !has(Fault::NodeDown, it.drive.node)) {
             let here = volume.stripes[0].set.all().filter(|it| it.disk == disk.id && it.ready);
@@ -158,8 +156,12 @@ impl World {
             let mark = if self.fault == Fault::Advancing { second } else { 7 };
             let vitals =
                 Vitals { rebuild_marks: vec![(VOLUME.first_stripe(), mark)], ..Vitals::default() };
-            answers.reports.insert(disk.drive.node, report.sorted());
-            answers.vitals.insert(disk.drive.node, vitals);
+            let state = NodeState {
+                report: Some(report.sorted()),
+                vitals: Some(vitals),
+                ..NodeState::default()
+            };
+            answers.known.insert(disk.drive.node, state);
         }
         answers
     }
@@ -222,7 +224,7 @@ impl World {
             let now = start + Duration::from_secs(second);
             let observed = self.observer.observe(
                 (&self.catalogue, &[volume.lowest_stripe()]),
-                (&answers, &[]),
+                &answers,
                 RULES,
                 now,
             );
@@ -338,13 +340,12 @@ fn a_lost_replica_is_kept_while_the_voters_have_no_quorum() {
     let mut world = World::new(Fault::Engine(ReplicaState::Lost), true, false);
     world.set_voters(vec![copy(1).replica, copy(2).replica]);
     let (volume, mut answers, start) = (world.volume(), world.answers(0), Instant::now());
-    answers.reports.remove(&copy(2).node);
-    answers.reports.get_mut(&copy(1).node).unwrap().engines[0].members[1].state =
-        ReplicaState::Down;
+    answers.known.remove(&copy(2).node);
+    report(&mut answers, copy(1).node).engines[0].members[1].state = ReplicaState::Down;
     for now in [start, start + Duration::from_secs(3600)] {
         let observed = world.observer.observe(
             (&world.catalogue, &[volume.lowest_stripe()]),
-            (&answers, &[]),
+            &answers,
             RULES,
             now,
         );
@@ -352,11 +353,24 @@ fn a_lost_replica_is_kept_while_the_voters_have_no_quorum() {
     }
 }
 
+fn report(states: &mut NodeStates, node: NodeId) -> &mut NodeReport {
+    states.known.get_mut(&node).unwrap().report.as_mut().unwrap()
+}
+
+fn cut(states: &mut NodeStates, from: NodeId, to: NodeId) {
+    let fault = PathFault { to, symptom: Symptom::Cut, is_lasting: true, detour: None };
+    states.known.get_mut(&from).unwrap().path_faults.push(fault);
+}
+
+fn sicken(states: &mut NodeStates, node: NodeId, kind: FaultKind) {
+    states.known.get_mut(&node).unwrap().faults.push(crate::peer::Fault::new(kind, "sick"));
+}
+
 /// Returns the plan after the nodes have given the same answers for `seconds`.
-fn plan_after(world: &World, answers: &Answers, seconds: u64) -> Vec<Command> {
+fn plan_after(world: &World, answers: &NodeStates, seconds: u64) -> Vec<Command> {
     let (volume, mut observer, start) = (world.volume(), Observer::default(), Instant::now());
     let [_, observed] = [start, start + Duration::from_secs(seconds)].map(|now| {
-        observer.observe((&world.catalogue, &[volume.lowest_stripe()]), (answers, &[]), RULES, now)
+        observer.observe((&world.catalogue, &[volume.lowest_stripe()]), answers, RULES, now)
     });
     plan(&world.catalogue, &observed, RULES, ReplicaId::random)
 }
@@ -365,9 +379,9 @@ fn plan_after(world: &World, answers: &Answers, seconds: u64) -> Vec<Command> {
 fn a_rebuild_leaves_a_hung_disk_and_chooses_none() {
     let mut world = World::new(Fault::Engine(ReplicaState::CatchingUp), true, true);
     world.set_voters(vec![copy(1).replica, copy(2).replica]);
-    let hang = |answers: &mut Answers, member: ReplicaMember| {
+    let hang = |answers: &mut NodeStates, member: ReplicaMember| {
         let pace = crate::peer::DiskPace { is_hung: true, ..Default::default() };
-        answers.vitals.get_mut(&member.node).unwrap().disk_paces =
+        answers.known.get_mut(&member.node).unwrap().vitals.as_mut().unwrap().disk_paces =
             vec![(member.disk.drive(), pace)];
     };
     let mut answers = world.answers(0);
@@ -387,17 +401,16 @@ fn an_engine_that_cannot_start_on_a_sick_node_fails_over() {
         world.is_repaired = true;
         world.apply(Command::Relay { volume, node: to, relays: true });
         let (mut slow, mut sick) = (world.answers(0), world.answers(0));
-        slow.reports.get_mut(&at).unwrap().engines.clear();
+        report(&mut slow, at).engines.clear();
         assert_eq!(plan_after(&world, &slow, 3600), []);
         if is_link {
-            sick.broken_paths.0.extend([(at, to), (at, third)]);
+            cut(&mut sick, at, to);
+            cut(&mut sick, at, third);
         } else {
-            let (dependency, subject) = (Dependency::MetadataStore, String::new());
-            let wait = OverdueWait { dependency, subject, waited_ms: 10_000 };
-            sick.vitals.get_mut(&at).unwrap().overdue.push(wait);
+            sicken(&mut sick, at, FaultKind::StoreHung);
         }
         assert_eq!(plan_after(&world, &sick, 3600), [], "a serving engine stays");
-        sick.reports = slow.reports;
+        report(&mut sick, at).engines.clear();
         assert_eq!(plan_after(&world, &sick, 9), []);
         assert_eq!(plan_after(&world, &sick, 10), [Command::MoveEngine { volume, to }]);
         world.apply(Command::MoveEngine { volume, to });
@@ -412,15 +425,20 @@ fn the_planner_avoids_a_node_behind_broken_paths() {
     let mut world = World::new(Fault::Behind, true, false);
     world.is_repaired = true;
     let (mut answers, mut observed) = (world.answers(0), ObservedState::default());
-    answers.broken_paths.0.insert((sick, second));
+    cut(&mut answers, sick, second);
     let is_cut_off = |gone: Option<NodeId>| {
-        answers.broken_paths.cut_off(&world.catalogue, (VOLUME, sick), |it| Some(it) != gone)
+        answers.broken_paths().cut_off(&world.catalogue, (VOLUME, sick), |it| Some(it) != gone)
     };
     assert!(!is_cut_off(None) && is_cut_off(Some(at)));
-    answers.broken_paths.0.insert((sick, at));
+    cut(&mut answers, sick, at);
     let stripes: Vec<_> = world.catalogue.stripes().collect();
-    answers.avoid_unfit_nodes(&world.catalogue, &stripes, &mut observed);
-    assert_eq!(Vec::from_iter(observed.keyless), [(VOLUME, sick)]);
+    avoid_unfit_nodes(
+        (&answers, &answers.broken_paths()),
+        &world.catalogue,
+        &stripes,
+        &mut observed,
+    );
+    assert_eq!(Vec::from_iter(observed.unfit_hosts), [(VOLUME, sick)]);
     assert_eq!(Vec::from_iter(observed.avoided_drives), [copy(3).disk.drive()]);
 }
 
@@ -438,4 +456,76 @@ fn only_a_handover_starts_a_grace_period_and_it_ends() {
     handovers.record(&before, &world.catalogue, now);
     assert!(handovers.is_recent(volume, now));
     assert!(!handovers.is_recent(volume, now + Duration::from_secs(3)));
+}
+
+const FAULT_KINDS: [FaultKind; 4] =
+    [FaultKind::DataDirectory, FaultKind::StoreFailed, FaultKind::StoreHung, FaultKind::Unknown];
+
+fn facts<'a>(world: &'a World, states: &'a NodeStates) -> Facts<'a> {
+    let (catalogue, stripes) = (&world.catalogue, Vec::from_iter(world.catalogue.stripes()));
+    let observed =
+        Observer::default().observe((catalogue, &stripes), states, RULES, Instant::now());
+    Facts { catalogue, rules: RULES, stripes, states, observed, checked_keys: [].into() }
+}
+
+#[test]
+fn a_node_with_a_fault_of_any_kind_gets_no_replica_and_lacks_no_key() {
+    let (world, spare) = (World::new(Fault::DiskFailed, true, true), copy(4));
+    let plan = |states: &NodeStates| pass::for_all(&facts(&world, states), || spare.replica);
+    let fit = world.answers(0);
+    let steps = plan(&fit).unwrap().steps;
+    let [Step { command: Command::AddReplica { member, .. }, event }] = &steps[..] else {
+        panic!("{steps:?}")
+    };
+    assert_eq!(member.disk, spare.disk);
+    assert!(event.ends_with(": building a new replica on n4"), "{event}");
+    for kind in FAULT_KINDS {
+        let mut states = world.answers(0);
+        sicken(&mut states, spare.node, kind);
+        assert_eq!(plan(&states).unwrap().steps, [], "{kind:?}");
+        assert_eq!(Vec::from_iter(states.usable_disks()), [copy(1).disk, copy(2).disk]);
+        let observed = facts(&world, &states).observed;
+        assert_eq!(Vec::from_iter(observed.unfit_hosts), [(VOLUME, spare.node)]);
+        assert!(observed.keyless.is_empty());
+    }
+}
+
+#[test]
+fn an_engine_fails_over_to_an_unfit_node_only_if_no_other_is_left_and_it_would_learn_of_it() {
+    let (volume, [at, second, third]) = (VOLUME, [1, 2, 3].map(|it| copy(it).node));
+    let mut world = World::new(Fault::Behind, true, false);
+    world.is_repaired = true;
+    world.apply(Command::Relay { volume, node: second, relays: true });
+    let destination = |sick: &[NodeId], kind| {
+        let mut states = world.answers(0);
+        states.known.remove(&at);
+        sick.iter().for_each(|node| sicken(&mut states, *node, kind));
+        plan_after(&world, &states, 10).into_iter().find_map(|command| match command {
+            Command::MoveEngine { to, .. } | Command::HandOver { to, .. } => Some(to),
+            _ => None,
+        })
+    };
+    for (kind, last_resort) in FAULT_KINDS.into_iter().zip([Some(second), None, None, Some(second)])
+    {
+        assert_eq!(destination(&[], kind), Some(second));
+        assert_eq!(destination(&[second], kind), Some(third), "{kind:?}");
+        assert_eq!(destination(&[second, third], kind), last_resort, "{kind:?}");
+    }
+}
+
+#[test]
+fn a_full_pass_follows_when_a_node_leaves_or_becomes_fit() {
+    let mut world = World::new(Fault::Behind, true, true);
+    world.is_repaired = true;
+    let [fit, mut unfit, mut gone] = [0; 3].map(|second| world.answers(second));
+    sicken(&mut unfit, copy(4).node, FaultKind::DataDirectory);
+    gone.known.remove(&copy(4).node);
+    let steps = |before, now| {
+        let baseline = Baseline::of(&facts(&world, before));
+        pass::for_changed(&facts(&world, now), &baseline).map(|plan| plan.steps)
+    };
+    assert_eq!(steps(&fit, &fit), Some(Vec::new()));
+    assert_eq!(steps(&unfit, &unfit), Some(Vec::new()));
+    assert_eq!(steps(&unfit, &fit), None);
+    assert_eq!(steps(&fit, &gone), None);
 }

@@ -1,0 +1,103 @@
+//! Gathers this node's state (ADR 0127).
+
+use super::reports;
+use crate::{
+    context::NodeContext,
+    peer::{Fault, FaultKind, NodeState, PortalAddresses, StateRequest, Topic},
+    storage::space,
+};
+use holdfast_engine::runtime::ShardGone;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// A topic that takes longer is left out, so that the others still arrive in time.
+const TOPIC_MAX: Duration = Duration::from_secs(1);
+
+/// Gathers the requested topics concurrently. None of them waits for a disk's I/O, the metadata
+/// store or a key server.
+pub(super) async fn gather(
+    context: &NodeContext,
+    request: &StateRequest,
+) -> Result<NodeState, ShardGone> {
+    let (cluster, diagnostics) = (&context.cluster, &context.diagnostics);
+    let asks = |topic| request.topics.contains(&topic);
+    let (shard, stripes) = (&cluster.shard, || request.stripes.clone());
+    // A node without a report counts as down, so the report has no timeout of its own.
+    let report = async {
+        match asks(Topic::Report) {
+            true => Box::pin(reports::report(context, stripes())).await.map(Some),
+            false => Ok(None),
+        }
+    };
+    let (report, spaces, snapshot_bytes, layers, exceptions, vitals, waits) = tokio::try_join!(
+        report,
+        in_time(request, Topic::Spaces, || space::of_disks(shard, stripes())),
+        in_time(request, Topic::SnapshotBytes, || shard.read_disks(|it| it.snapshot_bytes())),
+        in_time(request, Topic::Layers, || shard.read_disks(|it| it.layers())),
+        in_time(request, Topic::Exceptions, || diagnostics.exceptions(cluster)),
+        in_time(request, Topic::Vitals, || diagnostics.vitals(cluster)),
+        in_time(request, Topic::Waits, || diagnostics.client_waits(cluster)),
+    )?;
+    let portals = || PortalAddresses {
+        iscsi: context.portals.own.address.clone(),
+        nvme: context.portals.own_nvme.address.clone(),
+    };
+    let exposure = || context.security.exposure.warnings(context.security.gate.is_secure());
+    let transfers = || context.backups.registry.reports(None);
+    Ok(NodeState {
+        report,
+        spaces: spaces.unwrap_or_default(),
+        snapshot_bytes: snapshot_bytes.unwrap_or_default(),
+        layers: layers.unwrap_or_default(),
+        exceptions,
+        vitals,
+        faults: asks(Topic::Faults).then(|| faults(context)).unwrap_or_default(),
+        path_faults: asks(Topic::PathFaults).then(|| cluster.own_path_faults()).unwrap_or_default(),
+        waits,
+        portals: asks(Topic::Portals).then(portals),
+        exposure: asks(Topic::Exposure).then(exposure).unwrap_or_default(),
+        transfers: asks(Topic::Transfers).then(transfers).unwrap_or_default(),
+    })
+}
+
+fn faults(context: &NodeContext) -> Vec<Fault> {
+    let directory = context.data_dir_fault.lock().clone();
+    let faults = [
+        directory.map(|text| Fault::new(FaultKind::DataDirectory, text)),
+        context.cluster.meta.status().failed.map(|text| Fault::new(FaultKind::StoreFailed, text)),
+        Fault::of_waits(&holdfast_io::waits::overdue()),
+    ];
+    faults.into_iter().flatten().collect()
+}
+
+/// Gathers a topic if it was requested. A request's only topic delays no other, and may be slow.
+async fn in_time<T, F: Future<Output = Result<T, ShardGone>>>(
+    request: &StateRequest,
+    topic: Topic,
+    gather: impl FnOnce() -> F,
+) -> Result<Option<T>, ShardGone> {
+    if !request.topics.contains(&topic) {
+        return Ok(None);
+    }
+    let gathered = Box::pin(gather());
+    match request.topics.len() {
+        1 => gathered.await.map(Some),
+        _ => timeout(TOPIC_MAX, gathered).await.ok().transpose(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_topic_that_hangs_is_left_out_and_one_that_is_not_requested_is_not_gathered() {
+        let request = StateRequest::of([Topic::Spaces, Topic::Vitals]);
+        let found = tokio::try_join!(
+            in_time(&request, Topic::Spaces, std::future::pending::<Result<u8, _>>),
+            in_time(&request, Topic::Vitals, || async { Ok(1) }),
+            in_time(&request, Topic::Waits, || async { Ok(2) }),
+        );
+        assert_eq!(found.unwrap(), (None, Some(1), None));
+    }
+}
