@@ -3,6 +3,7 @@
 
 mod common;
 mod layers;
+mod messages;
 mod scale;
 mod single;
 mod three;
