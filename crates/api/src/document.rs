@@ -4,7 +4,7 @@
 use crate::{
     operation::Operation,
     operations,
-    types::{ErrorBody, standard_names},
+    types::{ErrorBody, VolumePatch, standard_names},
 };
 use serde_json::{Value, json};
 use utoipa::{
@@ -128,6 +128,19 @@ pub(crate) fn extend_schema<T: ToSchema>(schemas: &mut Value, name: &str) {
     }
 }
 
+/// Lists the settings as fields of each request that has them. As a reference in an `allOf`, they could
+/// not be combined with the request's refusal of unknown fields.
+fn inline_settings(schemas: &mut Value) {
+    for name in ["ChangeSettings", "CreateVolume", "RestoreVolume"] {
+        let parts = schemas[name]["allOf"].as_array().unwrap();
+        let mut own = parts.iter().find(|it| it["properties"].is_object()).unwrap().clone();
+        own["description"] = schemas[name]["description"].clone();
+        own["additionalProperties"] = false.into();
+        schemas[name] = own;
+        extend_schema::<VolumePatch>(schemas, name);
+    }
+}
+
 fn openapi() -> Value {
     let (mut paths, mut schemas) = (Value::Null, Value::Null);
     for operation in operations::all() {
@@ -139,6 +152,7 @@ fn openapi() -> Value {
         }
         paths[operation.route.path][method] = object;
     }
+    inline_settings(&mut schemas);
     standard_names::describe(&mut schemas);
     let mut document = json!({
         "openapi": "3.1.0",

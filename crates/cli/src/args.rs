@@ -28,6 +28,7 @@ mod quick_start;
 mod restore;
 pub(crate) mod schedule;
 mod security;
+mod settings;
 mod share;
 mod snapshot;
 mod store;
@@ -54,13 +55,13 @@ pub(crate) use kubernetes::{
 };
 pub(crate) use node::{DiskArgs, LevelArg, NodeArgs, NodeRoleArg, NodeSettings};
 pub(crate) use placement::{
-    DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, ProvisioningArgs, RebalanceArgs, RequiredTags,
-    TagList, ZonesArg,
+    DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, RebalanceArgs, RequiredTags, TagList, ZonesArg,
 };
 pub(crate) use qos::QosArgs;
 pub(crate) use quick_start::{QuickStartArgs, SingleArgs};
 pub(crate) use restore::{ProtectArgs, RestoreArgs, StandbyCommand};
 pub(crate) use security::{ClientCommand, GrantCommand, SecurityArgs, TokenCommand};
+pub(crate) use settings::{MarkArgs, SettingsArgs};
 pub(crate) use share::{ShareArgs, ShareServerArgs, SharedFs};
 pub(crate) use snapshot::{
     DataSource, SnapshotAttachArgs, SnapshotCommand, SnapshotCreateArgs, SnapshotRef,

@@ -6,7 +6,7 @@ use crate::{
     longhorn,
     schedules::{self, SNAPSHOT_PREFIX, SNAPSHOTS_MAX},
 };
-use holdfast_api::types::{SetQos, SetSchedule, VolumeStatus, ZoneRule};
+use holdfast_api::types::{SetSchedule, VolumePatch, VolumeStatus, ZoneRule};
 use holdfast_values::{duration, is_keyword, list, size, trim};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tonic::Status;
@@ -29,16 +29,10 @@ pub(crate) const ENCRYPTION: &str = "encryption";
 /// The parameters of a storage class, or of a class of attributes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Parameters {
-    pub(crate) replicas: Option<u8>,
-    pub(crate) min_replicas: Option<u8>,
-    pub(crate) tags: Option<BTreeSet<String>>,
-    pub(crate) zones: Option<ZoneRule>,
+    pub(crate) settings: VolumePatch,
     pub(crate) block_bytes: Option<u32>,
     pub(crate) stripes: Option<u8>,
-    pub(crate) local: Option<bool>,
-    pub(crate) reserve: Option<bool>,
     pub(crate) encryption: Encryption,
-    pub(crate) qos: SetQos,
     pub(crate) snapshot_schedules: Vec<SetSchedule>,
     pub(crate) backups: Option<BackupPolicy>,
     /// The volume context, which the orchestrator stores and passes to nodes that stage the volume.
@@ -95,22 +89,23 @@ impl Parameters {
 
     /// Applies a mutable parameter, or returns false if `name` is not one.
     fn change(&mut self, name: &str, value: &str) -> Result<bool, Status> {
+        let set = &mut self.settings;
         match name {
-            "replicas" => self.replicas = Some(number(name, value)?),
-            "minReplicas" => self.min_replicas = Some(number(name, value)?),
-            "maxIops" if is_keyword(value, "none") => self.qos.max_iops = Some(0),
-            "maxIops" => self.qos.max_iops = Some(number(name, value)?),
-            "maxBandwidth" => self.qos.max_bytes_per_s = Some(quantity(name, value, size::limit)?),
+            "replicas" => set.replicas = Some(number(name, value)?),
+            "minReplicas" => set.min_replicas = Some(number(name, value)?),
+            "maxIops" if is_keyword(value, "none") => set.qos.max_iops = Some(0),
+            "maxIops" => set.qos.max_iops = Some(number(name, value)?),
+            "maxBandwidth" => set.qos.max_bytes_per_s = Some(quantity(name, value, size::limit)?),
             "burstSeconds" => {
-                self.qos.burst_seconds = Some(quantity(name, value, duration::seconds)?)
+                set.qos.burst_seconds = Some(quantity(name, value, duration::seconds)?)
             }
-            "weight" => self.qos.weight = Some(number(name, value)?),
-            "crossZoneReads" => self.qos.cross_zone_reads = Some(switch(name, value)?),
-            "reserve" => self.reserve = Some(switch(name, value)?),
-            "local" => self.local = Some(switch(name, value)?),
-            "tags" => self.tags = Some(list::tags(value).into_iter().collect()),
-            "zones" if is_keyword(value, "soft") => self.zones = Some(ZoneRule::Soft),
-            "zones" if is_keyword(value, "hard") => self.zones = Some(ZoneRule::Hard),
+            "weight" => set.qos.weight = Some(number(name, value)?),
+            "crossZoneReads" => set.qos.cross_zone_reads = Some(switch(name, value)?),
+            "reserve" => set.reserve = Some(switch(name, value)?),
+            "local" => set.local = Some(switch(name, value)?),
+            "tags" => set.tags = Some(BTreeSet::from_iter(list::tags(value)).into_iter().collect()),
+            "zones" if is_keyword(value, "soft") => set.zones = Some(ZoneRule::Soft),
+            "zones" if is_keyword(value, "hard") => set.zones = Some(ZoneRule::Hard),
             "zones" => return Err(refused(name, value, "soft or hard")),
             _ => return Ok(false),
         }
@@ -119,7 +114,7 @@ impl Parameters {
 
     /// Returns the first setting in which the volume differs from these parameters.
     pub(crate) fn differs(&self, volume: &VolumeStatus) -> Option<&'static str> {
-        let tags = || volume.placement.tags.iter().cloned().collect::<BTreeSet<_>>();
+        let tags = &volume.placement.tags;
         let differs = |is: bool, what| is.then_some(what);
         // A volume starts with a lower minimum in a cluster that is too small for the requested one.
         let is_other_minimum = |it: u8| {
@@ -127,20 +122,27 @@ impl Parameters {
                 || it > volume.min_replicas
                     && volume.by_stripe().all(|stripe| stripe.replicas.len() >= usize::from(it))
         };
-        differs(self.replicas.is_some_and(|it| it != volume.replicas_wanted), "number of replicas")
-            .or_else(|| differs(self.min_replicas.is_some_and(is_other_minimum), "minReplicas"))
-            .or_else(|| {
-                differs(self.stripes.is_some_and(|it| it != volume.stripes.unwrap_or(1)), "stripes")
-            })
-            .or_else(|| differs(self.encryption.is_missing_from(volume), ENCRYPTION))
-            .or_else(|| differs(self.tags.as_ref().is_some_and(|it| *it != tags()), "tags"))
-            .or_else(|| differs(self.zones.is_some_and(|it| it != volume.placement.zones), "zones"))
-            .or_else(|| {
-                differs(
-                    self.block_bytes.is_some_and(|it| it != volume.logical_block_bytes),
-                    "block size",
-                )
-            })
+        differs(
+            self.settings.replicas.is_some_and(|it| it != volume.replicas_wanted),
+            "number of replicas",
+        )
+        .or_else(|| {
+            differs(self.settings.min_replicas.is_some_and(is_other_minimum), "minReplicas")
+        })
+        .or_else(|| {
+            differs(self.stripes.is_some_and(|it| it != volume.stripes.unwrap_or(1)), "stripes")
+        })
+        .or_else(|| differs(self.encryption.is_missing_from(volume), ENCRYPTION))
+        .or_else(|| differs(self.settings.tags.as_ref().is_some_and(|it| it != tags), "tags"))
+        .or_else(|| {
+            differs(self.settings.zones.is_some_and(|it| it != volume.placement.zones), "zones")
+        })
+        .or_else(|| {
+            differs(
+                self.block_bytes.is_some_and(|it| it != volume.logical_block_bytes),
+                "block size",
+            )
+        })
     }
 }
 
@@ -306,8 +308,8 @@ mod tests {
     fn invalid_parameters_are_refused_by_name() {
         let good = [("replicas", "2"), ("tags", "ssd, fast"), ("csi.storage.k8s.io/pvc/name", "a")];
         let found = Parameters::of_new(&map(&good), &map(&[("replicas", "3")])).unwrap();
-        assert_eq!(found.replicas, Some(3));
-        assert_eq!(found.tags, Some(["ssd".to_owned(), "fast".to_owned()].into()));
+        assert_eq!(found.settings.replicas, Some(3));
+        assert_eq!(found.settings.tags, Some(vec!["fast".to_owned(), "ssd".to_owned()]));
         for bad in [
             ("replica", "2"),
             ("replicas", "two"),

@@ -99,7 +99,7 @@ impl Restore {
                 restored.unwrap_or_else(|why| (Outcome::Failed(why.to_string()), None, None));
             let objects = volume.iter().flat_map(|it| {
                 let pending = Some(stored.settings.min_replicas).filter(|least| {
-                    *least > it.min_replicas && self.overrides.min_replicas.is_none()
+                    *least > it.min_replicas && self.overrides.settings.min_replicas.is_none()
                 });
                 record.objects(&format!("{}.{}", it.name, it.id), it.size_bytes, pending)
             });

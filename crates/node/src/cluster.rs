@@ -25,11 +25,11 @@ mod snapshot_queries;
 mod start;
 mod states;
 mod unsettled;
+pub(crate) mod volume_settings;
 pub(crate) mod work;
 
 pub(crate) use apply_waits::APPLY_MAX;
 pub(crate) use broken_paths::BrokenPaths;
-pub(crate) use claims::Claims;
 pub(crate) use clocks::Reading;
 pub(crate) use queries::{REPORT_MAX, SILENT_MS};
 pub(crate) use reports::{SCOPE_VOLUMES_MAX, Scope};

@@ -272,6 +272,10 @@ impl<'a> Tenant<'a> {
             ("set_placement", json!({"local": random.one_in(2)})),
             ("set_qos", json!({"max_iops": random.within(500..5000)})),
             ("label_volume", json!({"labels": {"near": node}})),
+            (
+                "change_settings",
+                json!({"local": random.one_in(2), "qos": {"weight": random.within(1..1000)}, "labels": {"near": node}, "dry_run": random.one_in(4)}),
+            ),
             ("scrub_volume", Value::Null),
         ];
         let (id, body) = changes[random.index(changes.len())].clone();

@@ -39,7 +39,7 @@ mod spread_groups;
 mod stale;
 mod starting;
 mod successor;
-mod top;
+pub(crate) mod top;
 mod two_histories;
 mod upgrade;
 mod visible;

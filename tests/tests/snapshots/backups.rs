@@ -22,6 +22,7 @@ mod restores;
 mod rollback;
 mod schedules;
 mod secrets;
+mod settings;
 mod standby;
 mod stepped_schedules;
 mod stores;

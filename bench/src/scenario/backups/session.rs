@@ -116,7 +116,10 @@ impl<'a> Session<'a> {
             source,
             name,
             near,
-            replicas: Some(replicas),
+            settings: holdfast_api::types::VolumePatch {
+                replicas: Some(replicas),
+                ..Default::default()
+            },
             ..RestoreVolume::default()
         };
         nodes.call(nodes.api.restore_volume(TARGET, &restore))?;

@@ -57,7 +57,13 @@ pub(super) fn operations(options: &Options, dir: &Path, table: &mut Table) -> Re
 fn large(nodes: &Nodes, mapped_bytes: u64, rounds: u32, record: Record<'_>) -> Result<()> {
     let (cluster, size_bytes) = (&nodes.cluster, LARGE_TIB << 40);
     let (name, near) = (VOLUME.to_owned(), Some(cluster.name(0).to_owned()));
-    let create = CreateVolume { name, size_bytes, near, replicas: Some(1), ..<_>::default() };
+    let create = CreateVolume {
+        name,
+        size_bytes,
+        near,
+        settings: holdfast_api::types::VolumePatch { replicas: Some(1), ..Default::default() },
+        ..<_>::default()
+    };
     nodes.call(nodes.api.create_volume(&create))?;
     // The offline fill appends its records in the epoch that this attachment starts.
     nodes.attach(VOLUME, 0)?;

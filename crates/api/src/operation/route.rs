@@ -19,6 +19,8 @@ pub enum Method {
     Get,
     /// A change.
     Post,
+    /// A change of some fields.
+    Patch,
     /// A removal.
     Delete,
 }
@@ -30,6 +32,7 @@ impl Method {
         match self {
             Self::Get => "GET",
             Self::Post => "POST",
+            Self::Patch => "PATCH",
             Self::Delete => "DELETE",
         }
     }
@@ -103,6 +106,10 @@ impl Route {
 
     pub(crate) const fn post(path: &'static str) -> Self {
         Self::new(Method::Post, path)
+    }
+
+    pub(crate) const fn patch(path: &'static str) -> Self {
+        Self::new(Method::Patch, path)
     }
 
     pub(crate) const fn delete(path: &'static str) -> Self {

@@ -3,9 +3,10 @@
 use crate::{
     operation::{Call, Json, Null, PageKey, Pages, Query, Route, encode_query, operations},
     types::{
-        ErrorBody, Expect, RecoverVolume, Recovery,
+        ChangeSettings, ErrorBody, Expect, RecoverVolume, Recovery,
         Role::{Operator, User, Viewer},
-        SetPlacement, SetQos, StrayVolume, VerifyReport, VolumeSource, VolumeStatus, ZoneRule,
+        SetPlacement, SetQos, SettingsChanged, StrayVolume, VerifyReport, VolumePatch,
+        VolumeSource, VolumeStatus,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,12 @@ operations! {
     fn delete_volume(path name, context expect: Expect) -> Null
         = Route::delete("/v1/volumes/{name}").roles(&[Operator]),
         within 60 s, depends on [Metadata];
+
+    /// Changes any settings of a volume, or none if one is refused. From feature level 9 on, they
+    /// change in one log entry. With `dry_run`, it only reports the outcome.
+    fn change_settings(path name, context expect: Expect, body change: ChangeSettings)
+        -> Json<SettingsChanged> = Route::patch("/v1/volumes/{name}").roles(&[Operator]),
+        within 90 s, depends on [Metadata, Space];
 
     /// Turns a volume's deletion protection on or off.
     fn set_deletion_protection(path name, context expect: Expect, body set: SetDeletionProtection)
@@ -176,20 +183,6 @@ pub struct CreateVolume {
     /// 1, or that of the source. A clone with another number copies the data in the background.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stripes: Option<u8>,
-    /// The number of replicas, each on a different node. The default is 3, or the size of a smaller
-    /// cluster. Nodes that are cordoned, down or still starting count towards that size.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replicas: Option<u8>,
-    /// The number of replicas that must store a write before it is acknowledged. The default is 1,
-    /// or the cluster's (`/v1/cluster/defaults`) with three or more replicas.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub min_replicas: Option<u8>,
-    /// Tags that each replica's disk, or its node, must have.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub tags: Vec<String>,
-    /// Whether two replicas may be in one zone; the default is soft.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub zones: Option<ZoneRule>,
     /// Name or id of a node that should hold one of the replicas, if it is eligible.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub near: Option<String>,
@@ -209,17 +202,9 @@ pub struct CreateVolume {
     /// clone's own rules require it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<VolumeSource>,
-    /// The volume's limits and weight. A clone does not inherit those of its source.
-    #[serde(default, skip_serializing_if = "SetQos::is_empty")]
-    pub qos: SetQos,
-    /// The group whose members avoid each other's nodes and zones. Its name has the form of a tag.
-    /// A clone does not inherit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub spread_group: Option<String>,
-    /// Keeps the space to fill and overwrite the volume, whatever other volumes do. A clone does
-    /// not inherit it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub reserve: bool,
+    /// The volume's settings.
+    #[serde(flatten)]
+    pub settings: VolumePatch,
 }
 
 /// The node that a volume is attached to or shared with, and its access mode.

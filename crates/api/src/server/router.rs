@@ -67,6 +67,7 @@ pub fn router(service: Arc<dyn Service>) -> Router {
         let filter = match operation.route.method {
             Method::Get => MethodFilter::GET,
             Method::Post => MethodFilter::POST,
+            Method::Patch => MethodFilter::PATCH,
             Method::Delete => MethodFilter::DELETE,
         };
         for path in operation.route.paths() {

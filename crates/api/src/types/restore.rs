@@ -1,11 +1,12 @@
 //! Restores, continuous protection, standbys, and the progress of all transfers. Times are in
 //! milliseconds since the Unix epoch.
 
-use super::{ProtectionState, ZoneRule};
+use super::{ProtectionState, VolumePatch};
 use serde::{Deserialize, Serialize};
 
 /// A request to restore a volume, or to create a standby. Without `backup` and `at_ms`, the volume
 /// gets the newest state that the target holds. The optional settings replace the stored ones.
+/// A cluster with too few nodes creates the volume degraded, and one with too little space thin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
@@ -29,17 +30,9 @@ pub struct RestoreVolume {
     pub with_schedules: bool,
     /// A size larger than the stored one.
     pub size_bytes: Option<u64>,
-    /// The number of replicas. A smaller cluster creates the volume degraded.
-    pub replicas: Option<u8>,
-    /// The number of replicas that must store a write before it is acknowledged.
-    pub min_replicas: Option<u8>,
     /// The number of stripes, from 1 to 32. Any backup can be restored with any number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stripes: Option<u8>,
-    /// Tags that each replica's disk, or its node, must have.
-    pub tags: Option<Vec<String>>,
-    /// Whether two replicas may be in one zone.
-    pub zones: Option<ZoneRule>,
     /// Whether the new volume is encrypted.
     pub encrypted: Option<bool>,
     /// Name or id of a node that should hold one of the replicas, if it is eligible.
@@ -52,6 +45,9 @@ pub struct RestoreVolume {
     /// its name always do.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub keep_deleted: Vec<String>,
+    /// The settings that replace the stored ones.
+    #[serde(flatten)]
+    pub settings: VolumePatch,
 }
 
 /// What a restore would do.

@@ -20,7 +20,7 @@ pub struct StoredVolume {
     /// The volume of this cluster that writes to it, if one does.
     pub local_volume: Option<String>,
     /// The volume's latest settings.
-    pub settings: VolumeSettings,
+    pub settings: StoredSettings,
     /// The volume's complete backups, oldest first.
     pub backups: Vec<BackupStatus>,
     /// The times that continuous protection can restore, oldest first. The seconds between two
@@ -202,9 +202,9 @@ impl StoredVolume {
 
 /// The settings that are stored with a volume's backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = VolumeSettings))]
 #[serde(default)]
-pub struct VolumeSettings {
+pub struct StoredSettings {
     /// The volume's name.
     pub name: String,
     /// The sector size, 512 or 4096.
@@ -253,6 +253,9 @@ pub struct VolumeSettings {
     /// Each name that the volume had before an undelete renamed it, and when the target learnt that.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub former_names_ms: BTreeMap<String, u64>,
+    /// The settings that have no field of their own here, unless they have their defaults.
+    #[serde(skip_serializing_if = "super::VolumePatch::is_empty")]
+    pub further: super::VolumePatch,
 }
 
 /// A place in the sequence of a catalogue's changes.
@@ -346,7 +349,7 @@ mod tests {
             written_ms: Some(last.1 * 1000),
             writer_started_ms: Some(started_s * 1000),
         };
-        let settings = VolumeSettings { as_of: Some(as_of), ..VolumeSettings::default() };
+        let settings = StoredSettings { as_of: Some(as_of), ..StoredSettings::default() };
         StoredVolume { settings, ..StoredVolume::default() }
     }
 

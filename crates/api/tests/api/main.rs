@@ -42,7 +42,7 @@ async fn every_request_reaches_the_service_unchanged() {
         name: "pg".to_owned(),
         size_bytes: 8192,
         logical_block_bytes: Some(4096),
-        min_replicas: Some(2),
+        settings: holdfast_api::types::VolumePatch { min_replicas: Some(2), ..Default::default() },
         ..CreateVolume::default()
     };
     assert_eq!(client.create_volume(&create).await.unwrap().volume.name, "pg");

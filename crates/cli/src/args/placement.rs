@@ -142,20 +142,8 @@ impl FromStr for TagList {
     }
 }
 
-/// How a new volume shares disks with others.
-#[derive(Debug, Args)]
-pub(crate) struct ProvisioningArgs {
-    /// Group of volumes that avoid each other's nodes and zones, such as those of one replicated
-    /// database [default: none]
-    #[arg(long, value_name = "NAME", value_parser = group_name)]
-    pub(crate) spread_group: Option<String>,
-    /// Keep the space to fill and overwrite the volume, whatever other volumes do.
-    #[arg(long)]
-    pub(crate) reserve: bool,
-}
-
 /// An empty name is refused, because it is usually an unset variable.
-fn group_name(text: &str) -> Result<String, &'static str> {
+pub(super) fn group_name(text: &str) -> Result<String, &'static str> {
     let name = trim(text);
     match name == "none" || name.parse::<Tag>().is_ok() {
         true => Ok(name.to_owned()),

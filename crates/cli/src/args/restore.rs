@@ -7,7 +7,7 @@ use super::{
     typed,
 };
 use clap::{Args, Subcommand};
-use holdfast_api::types::RestoreVolume;
+use holdfast_api::types::{RestoreVolume, VolumePatch};
 use holdfast_meta::VolumeName;
 use std::time::Duration;
 
@@ -97,11 +97,14 @@ impl Overrides {
     /// A request with these settings and no source.
     pub(crate) fn request(&self) -> RestoreVolume {
         RestoreVolume {
-            replicas: self.replicas,
-            min_replicas: self.min_replicas,
+            settings: VolumePatch {
+                replicas: self.replicas,
+                min_replicas: self.min_replicas,
+                tags: self.tags.as_ref().map(|tags| tags.0.clone()),
+                zones: self.zones.map(Into::into),
+                ..VolumePatch::default()
+            },
             stripes: self.stripes,
-            tags: self.tags.as_ref().map(|tags| tags.0.clone()),
-            zones: self.zones.map(Into::into),
             encrypted: self.encrypted,
             near: self.near.clone(),
             ..RestoreVolume::default()

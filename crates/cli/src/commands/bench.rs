@@ -90,7 +90,10 @@ pub(crate) async fn run(args: &BenchArgs) -> Result<ExitCode, Failure> {
         return Err(message.to_owned().into());
     }
     if !client.trash().await?.is_empty() {
-        space::check_creation(&status, create.reserve.then_some(create.size_bytes))?;
+        space::check_creation(
+            &status,
+            (create.settings.reserve == Some(true)).then_some(create.size_bytes),
+        )?;
     }
 
     let mut interrupts = Interrupts::new()?;

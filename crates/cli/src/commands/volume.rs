@@ -13,7 +13,7 @@ use super::{
     volume_tables::{orphans_table, volume, volumes},
 };
 use crate::{
-    args::{DataSource, Output, VolumeSize},
+    args::{DataSource, MarkArgs, Output, VolumeSize},
     failure::Failure,
     print::{print_more, remark},
 };
@@ -21,7 +21,7 @@ use args::VolumeOnNodeArgs;
 use holdfast_api::client::{Client, ClientError};
 use holdfast_api::types::{
     AttachVolume, Changed, CreateVolume, MoveVolume, Reason, RebalanceCluster, RelayVolume,
-    ResizeVolume, SetPlacement, SetReplicas, VolumeSource,
+    ResizeVolume, SetPlacement, SetReplicas, VolumePatch, VolumeSource,
 };
 use std::{
     io::{self, IsTerminal as _},
@@ -37,7 +37,8 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
     match command {
         VolumeCommand::Create(args) => {
             args.size.notice().iter().for_each(|notice| remark(notice));
-            let create = args.options.request(&args.name, args.size.bytes);
+            let mut create = args.options.request(&args.name, args.size.bytes);
+            mark(&mut create, &args.marks);
             changed(args.call.client().await?.create_volume(&create).await?, args.call.output)?;
         }
         VolumeCommand::Clone(args) => {
@@ -47,20 +48,18 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
                 // The API would return an earlier clone, which lacks the source's current data.
                 check_name_is_free(&client, args.name.as_str()).await?;
             }
-            let create = CreateVolume {
+            let mut create = CreateVolume {
                 name: args.name.to_string(),
                 size_bytes: args.size.as_ref().map_or(0, |size| size.bytes),
                 stripes: args.stripes,
-                replicas: args.replicas,
-                qos: args.qos.into(),
-                spread_group: args.provisioning.spread_group.clone(),
-                reserve: args.provisioning.reserve,
+                settings: VolumePatch { replicas: args.replicas, ..args.settings.patch() },
                 source: Some(match &args.source {
                     DataSource::Volume(name) => VolumeSource::Volume(name.to_string()),
                     DataSource::Snapshot(name) => VolumeSource::Snapshot(name.to_string()),
                 }),
                 ..CreateVolume::default()
             };
+            mark(&mut create, &args.marks);
             changed(client.create_volume(&create).await?, args.call.output)?;
         }
         VolumeCommand::Import(args) => transfer::import(args).await?,
@@ -226,6 +225,11 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn mark(create: &mut CreateVolume, marks: &MarkArgs) {
+    marks.labels.iter().for_each(|(key, value)| super::labels::remark_doubtful(key, value));
+    marks.add_to(&mut create.settings);
 }
 
 pub(super) fn changed(changed: Changed, output: Output) -> Result<(), Failure> {

@@ -81,23 +81,16 @@ impl NodeClients {
                 }
             }
             let create = CreateVolume {
-                stripes: None,
                 name: name.to_owned(),
                 size_bytes: args.size.unwrap_or(VolumeConfig::SIZE_BYTES_DEFAULT),
                 logical_block_bytes: Some(
                     args.block_size.unwrap_or(VolumeConfig::LOGICAL_BLOCK_BYTES_DEFAULT),
                 ),
-                replicas: Some(replicas),
-                min_replicas: None,
-                tags: Vec::new(),
-                zones: None,
-                near: None,
-                encrypted: false,
-                allow_degraded: false,
-                source: None,
-                spread_group: None,
-                reserve: false,
-                qos: Default::default(),
+                settings: holdfast_api::types::VolumePatch {
+                    replicas: Some(replicas),
+                    ..Default::default()
+                },
+                ..CreateVolume::default()
             };
             match client.create_volume(&create).await {
                 Ok(changed) => return Ok((changed.volume, true)),

@@ -14,7 +14,7 @@ use holdfast_api::{
     client::ClientError,
     types::{
         BackupStatus, Changed, CreateBackup, CreateVolume, RestoreVolume, TransferKind,
-        VolumeFilter,
+        VolumeFilter, VolumePatch,
     },
 };
 use tonic::{Code, Status};
@@ -128,11 +128,15 @@ impl ControllerService {
             backup: Some(handle.name.to_owned()),
             name: Some(create.name),
             size_bytes: Some(create.size_bytes),
-            replicas: create.replicas,
             stripes: create.stripes,
-            min_replicas: create.min_replicas,
-            tags: Some(create.tags),
-            zones: Some(create.zones.unwrap_or_default()),
+            settings: VolumePatch {
+                tags: Some(create.settings.tags.unwrap_or_default()),
+                zones: Some(create.settings.zones.unwrap_or_default()),
+                // These follow the restore, because a node of an earlier release refuses them here.
+                reserve: None,
+                qos: Default::default(),
+                ..create.settings
+            },
             near: create.near,
             // A class can add encryption, but never removes it.
             encrypted: create.encrypted.then_some(true),

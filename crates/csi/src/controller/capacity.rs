@@ -25,7 +25,7 @@ pub(super) fn available_bytes(
 
 /// Returns the size of the largest volume that a reservation and the limit on overcommitment allow.
 pub(super) fn largest_bytes(nodes: &[NodeStatus], disks: &[DiskStatus], asked: &Parameters) -> u64 {
-    let reserves = asked.reserve == Some(true);
+    let reserves = asked.settings.reserve == Some(true);
     if !reserves && disks.iter().all(|it| it.provisionable_bytes.is_none()) {
         return VOLUME_BYTES_MAX;
     }
@@ -49,7 +49,7 @@ fn domains(
     asked: &Parameters,
     room: impl Fn(&DiskStatus, u64) -> u64,
 ) -> (Vec<Vec<u64>>, usize) {
-    let by_zone = asked.zones == Some(ZoneRule::Hard);
+    let by_zone = asked.settings.zones == Some(ZoneRule::Hard);
     let mut domains: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for disk in disks {
         let Some(node) = nodes.iter().find(|node| node.name == disk.node) else { continue };
@@ -59,7 +59,7 @@ fn domains(
             && disk.failure.is_none()
             && !disk.draining
             && disk.fullness == DiskFullness::Room
-            && asked.tags.iter().flatten().all(tagged);
+            && asked.settings.tags.iter().flatten().all(tagged);
         let Some(free) = disk.available_bytes.filter(|_| usable) else { continue };
         domains
             .entry(if by_zone { &node.zone } else { &node.name })
@@ -68,8 +68,9 @@ fn domains(
     }
     // Count fewer copies if there are too few failure domains, because the volume then starts
     // degraded (see `CreateVolume::allow_degraded`).
-    let wanted = asked.replicas.map_or(REPLICAS, usize::from);
+    let wanted = asked.settings.replicas.map_or(REPLICAS, usize::from);
     let least = asked
+        .settings
         .min_replicas
         .map_or(1, usize::from)
         .min(nodes.iter().filter(|it| !it.compute).count());
@@ -152,8 +153,14 @@ mod tests {
 
     #[test]
     fn space_is_reported_down_to_the_minimum_or_the_size_of_the_cluster() {
-        let class =
-            Parameters { replicas: Some(3), min_replicas: Some(2), ..Parameters::default() };
+        let class = Parameters {
+            settings: holdfast_api::types::VolumePatch {
+                replicas: Some(3),
+                min_replicas: Some(2),
+                ..Default::default()
+            },
+            ..Parameters::default()
+        };
         let disks = [disk("a", 100), disk("b", 50), disk("c", 10)];
         let available = |online: &[bool]| {
             let state = |(name, &online)| NodeStatus { online, ..node(name, "") };
@@ -170,7 +177,13 @@ mod tests {
         let nodes = [node("a", ""), node("b", "")];
         let mut disks = [disk("a", 100), disk("b", 50), disk("b", 40)];
         let thin = Parameters::default();
-        let reserved = Parameters { reserve: Some(true), ..Parameters::default() };
+        let reserved = Parameters {
+            settings: holdfast_api::types::VolumePatch {
+                reserve: Some(true),
+                ..Default::default()
+            },
+            ..Parameters::default()
+        };
         assert_eq!(largest_bytes(&nodes, &disks, &thin), VOLUME_BYTES_MAX);
         assert_eq!(largest_bytes(&nodes, &disks, &reserved), 50);
         disks.iter_mut().for_each(|it| it.provisionable_bytes = Some(70));
@@ -182,7 +195,10 @@ mod tests {
     fn each_replica_needs_its_own_failure_domain() {
         let nodes = [node("a", "x"), node("b", "x"), node("c", "y")];
         let disks = [disk("a", 100), disk("a", 60), disk("b", 50), disk("c", 10)];
-        let with = |replicas, zones| Parameters { replicas, zones, ..Parameters::default() };
+        let with = |replicas, zones| Parameters {
+            settings: holdfast_api::types::VolumePatch { replicas, zones, ..Default::default() },
+            ..Parameters::default()
+        };
         let capacity_for = |asked: Parameters| available_bytes(&nodes, &disks, &asked);
         assert_eq!(capacity_for(with(None, None)), 10);
         assert_eq!(capacity_for(with(Some(1), None)), 220);
@@ -193,6 +209,12 @@ mod tests {
         );
         assert_eq!(capacity_for(with(Some(2), Some(ZoneRule::Hard))), 10);
         let tags = Some(["ssd".to_owned()].into());
-        assert_eq!(capacity_for(Parameters { tags, ..Parameters::default() }), 0);
+        assert_eq!(
+            capacity_for(Parameters {
+                settings: holdfast_api::types::VolumePatch { tags, ..Default::default() },
+                ..Parameters::default()
+            }),
+            0
+        );
     }
 }

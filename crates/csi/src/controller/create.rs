@@ -11,7 +11,7 @@ use crate::{
 };
 use holdfast_api::{
     client::ClientError,
-    types::{Changed, CreateVolume, SetPlacement, VolumeStatus},
+    types::{Changed, CreateVolume, VolumePatch, VolumeStatus},
 };
 use holdfast_device::LUKS_HEADER_BYTES;
 use tonic::{Code, Status};
@@ -98,18 +98,18 @@ impl VolumeRequest {
             name: volume_name(&request.name),
             size_bytes: size.least,
             logical_block_bytes: parameters.block_bytes,
-            replicas: parameters.replicas,
             stripes: parameters.stripes,
-            min_replicas: parameters.min_replicas,
-            tags: parameters.tags.iter().flatten().cloned().collect(),
-            zones: parameters.zones,
             near: request.accessibility_requirements.as_ref().and_then(topology::preferred),
             encrypted: parameters.encryption == Encryption::Holdfast,
             allow_degraded: true,
             source: None,
-            spread_group: None,
-            reserve: parameters.reserve == Some(true),
-            qos: parameters.qos,
+            // A node of an earlier release refuses the fields that its creation lacks.
+            settings: VolumePatch {
+                tags: parameters.settings.tags.clone().filter(|it| !it.is_empty()),
+                reserve: parameters.settings.reserve.filter(|it| *it),
+                local: None,
+                ..parameters.settings.clone()
+            },
         };
         Ok(Self { create, size, usages, parameters, source })
     }
@@ -155,25 +155,7 @@ impl ControllerService {
             }
             Err(error) => return Err(error),
         };
-        // A restored volume inherits `local` from its source, so clear it unless the class sets it.
-        let is_restored = volume.backups.restored_from.is_some();
-        let local = asked.parameters.local == Some(true);
-        if local || is_restored && volume.placement.local {
-            let set = SetPlacement { local: Some(local), ..SetPlacement::default() };
-            self.client.set_placement(name, &set).await.map_err(|error| of_api(&error))?;
-        }
-        // A restore reserves nothing. The code is retryable, because the volume exists by now.
-        if asked.create.reserve && !volume.placement.reserve {
-            let set = SetPlacement { reserve: Some(true), ..SetPlacement::default() };
-            let reserved = self.client.set_placement(name, &set).await;
-            reserved.map_err(|error| Status::unavailable(error.to_string()))?;
-        }
-        // QoS is set separately, because neither a restore nor an existing volume takes it from the
-        // create request.
-        if !asked.parameters.qos.is_empty() {
-            let set = self.client.set_qos(name, &asked.parameters.qos).await;
-            set.map_err(|error| of_api(&error))?;
-        }
+        self.complete_settings(&volume, &asked.parameters.settings).await?;
         if asked.parameters.encryption == Encryption::Luks {
             self.mark_luks(&volume).await?;
         }
@@ -192,10 +174,28 @@ impl ControllerService {
             // The copy of an encrypted volume is encrypted, even if its class says `none`.
             volume_context.remove(ENCRYPTION);
         }
-        let pending = asked.create.min_replicas.filter(|least| *least > volume.min_replicas);
+        let pending =
+            asked.create.settings.min_replicas.filter(|least| *least > volume.min_replicas);
         volume_context.extend(pending.map(|least| (PENDING_MINIMUM.to_owned(), least.to_string())));
         let content_source = asked.source.clone();
         Ok(proto::Volume { volume_context, content_source, ..describe::volume(&volume) })
+    }
+
+    /// Gives a volume the settings of its class that a restore or an existing volume has not taken.
+    async fn complete_settings(
+        &self,
+        volume: &VolumeStatus,
+        class: &VolumePatch,
+    ) -> Result<(), Status> {
+        // A restored volume inherits `local` from its source, so clear it unless the class sets it.
+        let has_inherited = volume.backups.restored_from.is_some() && volume.placement.local;
+        let local = class.local.filter(|it| *it).or(has_inherited.then_some(false));
+        let rest = VolumePatch { local, qos: class.qos, ..VolumePatch::default() };
+        self.set(volume, rest).await.map_err(|error| of_api(&error))?;
+        // The code of a refused reservation is retryable, because the volume exists by now.
+        let reserve = class.reserve.filter(|it| *it && !volume.placement.reserve);
+        let reserved = self.set(volume, VolumePatch { reserve, ..VolumePatch::default() }).await;
+        reserved.map_err(|error| Status::unavailable(error.to_string()))
     }
 
     /// Returns the volume of the requested name if there is one, which must satisfy the request.

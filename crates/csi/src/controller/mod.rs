@@ -27,7 +27,10 @@ use crate::{
 };
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{Expect, ResizeVolume, SetPlacement, SetReplicas, VolumePhase, VolumeStatus},
+    types::{
+        ChangeSettings, Expect, ResizeVolume, SetPlacement, SetReplicas, VolumePatch, VolumePhase,
+        VolumeStatus,
+    },
 };
 use holdfast_kubernetes::Shares;
 use std::{collections::HashMap, time::Duration};
@@ -168,25 +171,30 @@ impl ControllerService {
 
     async fn modify(&self, volume_id: &str, to: Parameters) -> Result<(), Status> {
         let volume = self.find(volume_id).await?;
-        let failed = |error: ClientError| of_api(&error);
-        if !to.qos.is_empty() {
-            self.only(Some(volume.id)).set_qos(&volume.name, &to.qos).await.map_err(failed)?;
+        self.set(&volume, to.settings).await.map_err(|error| of_api(&error))
+    }
+
+    /// Changes a volume's settings at once or, on a node of an earlier release, through its routes.
+    async fn set(&self, volume: &VolumeStatus, settings: VolumePatch) -> Result<(), ClientError> {
+        if settings.is_empty() {
+            return Ok(());
         }
-        if to.tags.is_some() || to.zones.is_some() || to.local.is_some() || to.reserve.is_some() {
-            let tags = to.tags.map(|tags| tags.into_iter().collect());
-            let set = SetPlacement {
-                tags,
-                zones: to.zones,
-                local: to.local,
-                reserve: to.reserve,
-                spread_group: None,
-            };
-            self.client.set_placement(&volume.name, &set).await.map_err(failed)?;
+        let (name, only) = (&volume.name, self.only(Some(volume.id.clone())));
+        if self.client.version().await?.protocol >= ChangeSettings::PROTOCOL_MIN {
+            let change = ChangeSettings { settings, dry_run: false };
+            return only.change_settings(name, &change).await.map(drop);
         }
-        if to.replicas.is_some() || to.min_replicas.is_some() {
-            let replicas = to.replicas.unwrap_or(volume.replicas_wanted);
-            let set = SetReplicas { replicas, min_replicas: to.min_replicas };
-            self.client.set_replicas(&volume.name, &set).await.map_err(failed)?;
+        let VolumePatch { replicas, min_replicas, tags, zones, local, reserve, qos, .. } = settings;
+        if !qos.is_empty() {
+            only.set_qos(name, &qos).await?;
+        }
+        let placement = SetPlacement { tags, zones, local, reserve, spread_group: None };
+        if placement != SetPlacement::default() {
+            self.client.set_placement(name, &placement).await?;
+        }
+        if replicas.or(min_replicas).is_some() {
+            let replicas = replicas.unwrap_or(volume.replicas_wanted);
+            self.client.set_replicas(name, &SetReplicas { replicas, min_replicas }).await?;
         }
         Ok(())
     }

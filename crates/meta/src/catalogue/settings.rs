@@ -1,8 +1,8 @@
 //! Checks and applies changes of a volume's settings.
 
 use super::{Catalogue, check_numbers, limits::check_tags, model::Labels};
-use crate::{CommandOutcome, Rejected, SettingsPatch};
-use holdfast_types::VolumeId;
+use crate::{CommandOutcome, Rejected, SettingsPatch, VolumeSettings};
+use holdfast_types::{Qos, VolumeId};
 
 const LABELS_MAX: usize = 16;
 /// The total size of keys and values. The description of a Kubernetes volume and its claim fits.
@@ -32,7 +32,7 @@ impl Catalogue {
             check_tags(&rules.tags)?;
         }
         if let Some(qos) = &patch.qos {
-            qos.check().map_err(|error| Rejected::Text(error.to_string()))?;
+            check_qos(qos)?;
         }
         let mut volume = self.active(id)?;
         if patch.labels.is_some() || patch.deletion_protection.is_some() {
@@ -56,6 +56,22 @@ impl Catalogue {
         }
         Ok(outcome)
     }
+}
+
+impl VolumeSettings {
+    /// Checks all settings but the counts, so that an operation can refuse them before its first step.
+    ///
+    /// # Errors
+    /// The catalogue would reject one of them.
+    pub fn check(&self) -> Result<(), Rejected> {
+        check_qos(&self.qos)?;
+        check_tags(&self.rules.tags)?;
+        check_labels(&self.labels)
+    }
+}
+
+fn check_qos(qos: &Qos) -> Result<(), Rejected> {
+    qos.check().map_err(|error| Rejected::Text(error.to_string()))
 }
 
 fn check_labels(labels: &Labels) -> Result<(), Rejected> {

@@ -115,7 +115,7 @@ impl Creation {
             later.splice(..0, take(&mut self.settings));
         }
         let mut further = Vec::new();
-        if level < FeatureLevel::V3 {
+        if level < FeatureLevel::V3 && self.further.is_empty() {
             let growth = self.take_missing_replicas();
             further.extend(growth.filter(|_| level >= FeatureLevel::V2 || !has_default_count));
         }

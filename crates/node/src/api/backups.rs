@@ -6,7 +6,7 @@ mod lines;
 mod promotion;
 mod protection;
 mod purge;
-mod restore;
+pub(super) mod restore;
 mod source;
 mod stored;
 pub(super) mod targets;

@@ -1,25 +1,69 @@
 //! Proposes the creation of a volume.
 
-use crate::cluster::{Claims, Cluster};
-use holdfast_meta::{Creation, InitialSetting, ProposeError};
+use super::errors;
+use crate::cluster::{Cluster, PROPOSE_MAX};
+use holdfast_api::types::ErrorBody;
+use holdfast_meta::{Command, Creation, ProposeError};
+use holdfast_types::{Backoff, VolumeId};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
-/// Creates a volume with its settings. Below feature level 8 that takes several entries, so a task
+/// The first delay before repeating a proposal that the metadata group did not answer.
+const RETRY_FIRST: Duration = Duration::from_millis(100);
+/// The maximum delay, which is short because the volume waits for the answer.
+const RETRY_MAX: Duration = Duration::from_millis(200);
+
+/// Creates a volume with its settings. An older feature level needs several entries for that, so a task
 /// proposes them, which continues if the client disconnects.
-pub(super) async fn propose(cluster: &Cluster, new: Creation) -> Result<(), ProposeError> {
-    let (id, is_reserved) = (new.volume.id, new.settings.contains(&InitialSetting::Reserve));
-    let (cluster, (create, settings)) =
-        (cluster.clone(), new.lower(cluster.meta.feature_level(), false));
-    let task = tokio::spawn(async move {
-        let claims =
-            if is_reserved { cluster.claim_for(id, &create).await? } else { Claims::default() };
-        if let Err(error) = cluster.propose(create).await {
-            claims.release(&cluster).await;
-            return Err(error);
-        }
-        for setting in settings {
-            cluster.propose(setting).await?;
-        }
-        Ok(())
+pub(super) async fn propose(
+    cluster: &Cluster,
+    new: Creation,
+    has_default_count: bool,
+) -> Result<(), ErrorBody> {
+    let id = new.volume.id;
+    let (create, further) = new.lower(cluster.meta.feature_level(), has_default_count);
+    if let Some(level) = further.iter().map(Command::minimum_level).max() {
+        errors::require_level(cluster, level).await?;
+    }
+    let proposer = cluster.clone();
+    let created = tokio::spawn(async move {
+        claim_and_create(&proposer, id, create).await?;
+        Ok(tokio::spawn(propose_all(proposer, further)))
     });
-    task.await.unwrap_or(Err(ProposeError::Unknown))
+    let created = created.await.unwrap_or(Err(ProposeError::Unknown));
+    let completion = created.map_err(|error| errors::refused(cluster, error))?;
+    let completed = timeout(PROPOSE_MAX, completion).await.ok().and_then(Result::ok);
+    completed.unwrap_or(Err(ProposeError::Unknown)).map_err(|error| ErrorBody {
+        remedy: "the volume exists, but may lack replicas or settings; check it with \
+                 `holdfast volume show`"
+            .to_owned(),
+        ..errors::refused(cluster, error)
+    })
+}
+
+async fn claim_and_create(
+    cluster: &Cluster,
+    id: VolumeId,
+    create: Command,
+) -> Result<(), ProposeError> {
+    let claims = cluster.claim_for(id, &create).await?;
+    let created = cluster.propose(create).await;
+    if created.is_err() {
+        claims.release(cluster).await;
+    }
+    created.map(drop)
+}
+
+/// Repeats each command until the metadata group has decided it.
+async fn propose_all(cluster: Cluster, commands: Vec<Command>) -> Result<(), ProposeError> {
+    for command in commands {
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        while let Err(error) = cluster.propose(command.clone()).await {
+            if !matches!(error, ProposeError::Unavailable(_) | ProposeError::Unknown) {
+                return Err(error);
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+    Ok(())
 }

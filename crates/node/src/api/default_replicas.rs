@@ -3,20 +3,12 @@
 //! The default count depends on the size of the cluster only, never on which nodes accept replicas at the moment. If
 //! too few do, the volume starts degraded and the repair controller completes it.
 
-use super::errors;
-use crate::{cluster::PROPOSE_MAX, context::NodeContext};
-use holdfast_api::types::ErrorBody;
-use holdfast_meta::{Catalogue, Command, ProposeError, SchedulingState};
-use holdfast_types::{Backoff, VolumeId};
-use std::{collections::BTreeSet, time::Duration};
-use tokio::time::{sleep, timeout};
+use crate::context::NodeContext;
+use holdfast_meta::{Catalogue, SchedulingState};
+use std::collections::BTreeSet;
 
 /// The smallest count that tolerates the loss of a node without a pause.
 const REPLICAS_DEFAULT: usize = 3;
-/// The first delay before repeating a proposal that the metadata group did not answer.
-const RETRY_FIRST: Duration = Duration::from_millis(100);
-/// The maximum delay, which is short because the volume waits for the answer.
-const RETRY_MAX: Duration = Duration::from_millis(200);
 
 /// The replica count that the volume should have.
 pub(super) fn wanted(context: &NodeContext, catalogue: &Catalogue) -> u8 {
@@ -42,38 +34,6 @@ pub(super) fn degraded(
 ) -> u8 {
     let floor = min_replicas.min(u8::try_from(nodes).unwrap_or(u8::MAX)).max(1).min(wanted);
     (floor..=wanted).rev().find(|count| fits(*count)).unwrap_or(floor)
-}
-
-/// Raises the count of a volume that was just created with fewer replicas.
-///
-/// Below feature level 3, a volume cannot be created with missing members, so this takes a second
-/// command. A task of its own repeats it until the group answers, even if the client disconnects.
-pub(super) async fn raise(
-    context: &NodeContext,
-    volume: VolumeId,
-    replicas: u8,
-    min_replicas: u8,
-) -> Result<(), ErrorBody> {
-    let proposer = context.cluster.clone();
-    let task = tokio::spawn(async move {
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
-        loop {
-            match proposer.propose(Command::SetReplicas { volume, replicas, min_replicas }).await {
-                Err(ProposeError::Unavailable(_) | ProposeError::Unknown) => {
-                    sleep(backoff.next_delay()).await
-                }
-                decided => return decided,
-            }
-        }
-    });
-    let decided = timeout(PROPOSE_MAX, task).await.ok().and_then(Result::ok);
-    decided.unwrap_or(Err(ProposeError::Unknown)).map(drop).map_err(|error| ErrorBody {
-        remedy: format!(
-            "the volume exists, but may have fewer than {replicas} replicas; set the count with \
-             `holdfast volume replicas`"
-        ),
-        ..errors::refused(&context.cluster, error)
-    })
 }
 
 #[cfg(test)]

@@ -1,25 +1,13 @@
-//! Labels volumes, and finds them by name or label.
+//! Finds volumes by name or label.
 
-use super::{preconditions, view::ClusterView};
-use crate::{cluster::Cluster, context::NodeContext};
-use holdfast_api::types::{ChangeLabels, ErrorBody, Expect, VolumePage, VolumeSearch};
-use holdfast_meta::{Command, Volume};
+use super::view::ClusterView;
+use crate::context::NodeContext;
+use holdfast_api::types::{VolumePage, VolumeSearch};
+use holdfast_meta::Volume;
 
 const PAGE_DEFAULT: usize = 50;
 /// Bounds the work that one search causes on the nodes.
 const PAGE_MAX: usize = 500;
-
-pub(super) async fn change(
-    cluster: &Cluster,
-    name: &str,
-    expect: &Expect,
-    change: ChangeLabels,
-) -> Result<(), ErrorBody> {
-    let volume = preconditions::volume(cluster, name, expect).await?;
-    let command = Command::LabelVolume { volume: volume.id, changes: change.labels };
-    preconditions::propose(cluster, &volume, expect, command).await?;
-    Ok(())
-}
 
 pub(super) async fn search(context: &NodeContext, search: &VolumeSearch) -> VolumePage {
     let (catalogue, text) = (context.cluster.catalogue(), search.text.to_ascii_lowercase());

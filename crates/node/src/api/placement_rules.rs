@@ -1,35 +1,27 @@
-//! Manages tags, placement rules and disk fill limits, and plans rebalances and drains.
+//! Manages tags and disk fill limits, and plans rebalances and drains.
 
-use super::{errors, preconditions, provisioning};
+use super::errors;
 use crate::{
     cluster::{Cluster, PROPOSE_MAX, name_of},
     context::NodeContext,
     controllers::repair::{RepairController, sharing::cost_warning},
 };
 use holdfast_api::types::{
-    ChangeTags, ErrorBody, ErrorCode, Expect, MovePlan, PlannedMove, RebalanceCluster,
-    SetDiskLimits, SetPlacement, StuckReplica, ZoneRule,
+    ChangeTags, ErrorBody, ErrorCode, MovePlan, PlannedMove, RebalanceCluster, SetDiskLimits,
+    StuckReplica,
 };
 use holdfast_meta::{
-    Catalogue, Command, FillLimits, PartRef, PlacementRules, TagOwner, Tags, Volume, ZonePolicy,
-    placement,
+    Catalogue, Command, FillLimits, TagOwner, Tags, Volume,
     repair_controller::{MoveReason, ProposedMove, preview},
 };
 use holdfast_types::{DriveId, NodeId};
 
 /// Parses the tags of a request.
-pub(super) fn tags(words: &[String]) -> Result<Tags, ErrorBody> {
+fn tags(words: &[String]) -> Result<Tags, ErrorBody> {
     let tags = words.iter().map(|word| word.parse());
     tags.collect::<Result<_, _>>().map_err(|bad: holdfast_meta::BadTag| {
         ErrorBody::new(ErrorCode::Invalid, bad.to_string(), "")
     })
-}
-
-pub(super) fn zones(rule: ZoneRule) -> ZonePolicy {
-    match rule {
-        ZoneRule::Soft => ZonePolicy::Soft,
-        ZoneRule::Hard => ZonePolicy::Hard,
-    }
 }
 
 async fn propose(cluster: &Cluster, command: Command) -> Result<(), ErrorBody> {
@@ -84,50 +76,6 @@ pub(super) async fn set_limits(
     });
     propose(&context.cluster, Command::SetFillLimits { disk, limits }).await?;
     Ok(disk)
-}
-
-/// Checks that `replicas` replicas can be placed under `rules`. The default rules always pass.
-pub(super) fn check_placement(
-    cluster: &Cluster,
-    volume: &Volume,
-    replicas: u8,
-    rules: &PlacementRules,
-) -> Result<(), ErrorBody> {
-    if *rules == PlacementRules::default() {
-        return Ok(());
-    }
-    let catalogue = cluster.catalogue();
-    let request = placement::PlacementRequest { replicas, size_bytes: volume.size_bytes, rules };
-    let usable =
-        |disk: PartRef<'_>| volume.stripes().any(|it| placement::is_open(&catalogue, it, disk));
-    placement::check(&catalogue, request, &usable).map_err(|it| errors::refused(cluster, it.into()))
-}
-
-/// Updates a volume's placement rules.
-pub(super) async fn set_placement(
-    cluster: &Cluster,
-    name: &str,
-    expect: &Expect,
-    set: SetPlacement,
-) -> Result<(), ErrorBody> {
-    let volume = preconditions::volume(cluster, name, expect).await?;
-    let mut rules = cluster.catalogue().placement_rules(volume.id).clone();
-    if let Some(words) = &set.tags {
-        rules.tags = tags(words)?;
-    }
-    rules.zones = set.zones.map_or(rules.zones, zones);
-    let sets_rules = set.tags.is_some() || set.zones.is_some() || set.local.is_some();
-    if !sets_rules && set != SetPlacement::default() {
-        return provisioning::set(cluster, &volume, expect, &set).await;
-    }
-    check_placement(cluster, &volume, volume.settings.replicas, &rules)?;
-    provisioning::set(cluster, &volume, expect, &set).await?;
-    if let Some(local) = set.local {
-        let command = Command::KeepLocal { volume: volume.id, local };
-        preconditions::propose(cluster, &volume, expect, command).await?;
-    }
-    let command = Command::SetPlacementRules { volume: volume.id, rules };
-    preconditions::propose(cluster, &volume, expect, command).await.map(drop)
 }
 
 /// Starts or previews a rebalance, and returns the planned moves.

@@ -1,56 +1,11 @@
-//! Sets spread groups and reserved space (ADR 0111).
+//! Claims reserved space (ADR 0111).
 
 use super::{errors, preconditions};
 use crate::cluster::Cluster;
-use holdfast_api::types::{CreateVolume, ErrorBody, ErrorCode, Expect, SetPlacement};
-use holdfast_meta::{
-    Command, FeatureLevel, InitialSetting, ProvisioningChange, Rejected, Tag, Volume,
-};
+use holdfast_api::types::{ErrorBody, Expect};
+use holdfast_meta::{Command, FeatureLevel, ProvisioningChange, Rejected, Volume};
 use holdfast_types::VolumeId;
 use std::collections::BTreeSet;
-
-/// Parses the name of a spread group. `none` and the empty name stand for no group.
-pub(super) fn group(name: Option<&str>) -> Result<Option<Tag>, ErrorBody> {
-    let name = name.filter(|it| !matches!(*it, "" | "none"));
-    name.map(str::parse::<Tag>).transpose().map_err(|_| {
-        let remedy =
-            "use 1 to 63 of a-z, A-Z, 0-9, '-', '_' and '.', beginning with a letter or digit";
-        ErrorBody::new(ErrorCode::Invalid, "the name of the spread group is not valid", remedy)
-    })
-}
-
-/// The settings of a new volume, if the cluster supports them.
-pub(super) async fn initial(
-    cluster: &Cluster,
-    create: &CreateVolume,
-) -> Result<Vec<InitialSetting>, ErrorBody> {
-    let mut settings = Vec::from_iter(create.reserve.then_some(InitialSetting::Reserve));
-    settings.extend(group(create.spread_group.as_deref())?.map(InitialSetting::SpreadGroup));
-    if !settings.is_empty() {
-        errors::require_level(cluster, FeatureLevel::V8).await?;
-    }
-    Ok(settings)
-}
-
-/// Changes the settings that differ. The reservation comes first, because it can be refused.
-pub(super) async fn set(
-    cluster: &Cluster,
-    volume: &Volume,
-    expect: &Expect,
-    set: &SetPlacement,
-) -> Result<(), ErrorBody> {
-    let name = group(set.spread_group.as_deref())?;
-    if let Some(reserve) = set.reserve.filter(|it| *it != volume.settings.reserve) {
-        errors::require_level(cluster, FeatureLevel::V8).await?;
-        let command = Command::Provisioning(ProvisioningChange::Reserve(volume.id, reserve));
-        claim_and_propose(cluster, volume, expect, command).await?;
-    }
-    if set.spread_group.is_some() && name != volume.settings.spread_group {
-        let command = Command::Provisioning(ProvisioningChange::SpreadGroup(volume.id, name));
-        preconditions::propose(cluster, volume, expect, command).await?;
-    }
-    Ok(())
-}
 
 /// Proposes a command once the volume's disks keep the space that it reserves.
 pub(super) async fn claim_and_propose(

@@ -1,8 +1,9 @@
 //! Places the engines of restricted nodes, and carries out their authorized requests (ADR 0115).
 
 use super::{
-    errors, labels,
+    errors,
     view::{ClusterView, stale_reason},
+    volumes::settings,
 };
 use crate::{
     cluster::{Cluster, Fitness, PROPOSE_MAX, REPORT_MAX, Scope},
@@ -12,7 +13,7 @@ use crate::{
 };
 use holdfast_api::{
     AuditEvent,
-    types::{ChangeLabels, ErrorBody, ErrorCode, Expect, Reason},
+    types::{ChangeLabels, ErrorBody, ErrorCode, Expect, Reason, VolumePatch},
 };
 use holdfast_meta::{Catalogue, Command, ComputeChange, Node, SchedulingState, Volume};
 use holdfast_trust::{Fingerprint, now_s};
@@ -116,12 +117,14 @@ pub(crate) async fn answer(
                 return Err(ErrorBody::new(ErrorCode::Conflict, "the attachment has changed", ""));
             }
             let (id, name) = (volume.shown_id(), volume.name.as_str());
-            let change = ChangeLabels::journal_replayed(&id, attachment);
+            let labels = ChangeLabels::journal_replayed(&id, attachment).labels;
+            let patch = VolumePatch { labels, ..VolumePatch::default() };
             let expect =
                 Expect { if_id: Some(id), if_attachment: Some(attachment), ..Expect::default() };
             let what = format!("record the journal replay of volume {name}");
             let event = event(format!("node {}", node.name), what);
-            audited(context, event, labels::change(cluster, name, &expect, change)).await
+            let change = async { settings::change(cluster, name, &expect, &patch).await.map(drop) };
+            audited(context, event, change).await
         }
         (Request::Open { volume: name, .. }, Permit::Holder(_, volume)) => {
             let engine = engine(catalogue, volume).ok_or_else(|| errors::no_volume(&name))?;

@@ -1,26 +1,8 @@
-//! Checks a requested number of stripes, and whether the stripes fit their disks.
+//! Checks whether a volume's stripes fit their disks.
 
-use super::errors;
 use crate::cluster::{Cluster, name_of};
-use holdfast_api::types::{ErrorBody, ErrorCode};
-use holdfast_meta::FeatureLevel;
-use holdfast_types::{DriveId, STRIPES_MAX, VolumeId, size};
+use holdfast_types::{DriveId, VolumeId, size};
 use std::collections::BTreeMap;
-
-/// The number of stripes for a new volume, if the cluster can create that many.
-pub(super) async fn count(cluster: &Cluster, requested: Option<u8>) -> Result<u8, ErrorBody> {
-    match requested.unwrap_or(1) {
-        1 => Ok(1),
-        count @ 2..=STRIPES_MAX => {
-            errors::require_level(cluster, FeatureLevel::V7).await.map(|()| count)
-        }
-        _ => Err(ErrorBody::new(
-            ErrorCode::Invalid,
-            format!("a volume must have 1 to {STRIPES_MAX} stripes"),
-            "",
-        )),
-    }
-}
 
 /// Warns if a disk cannot hold its part of the full volume. Volumes are thinly provisioned, so the
 /// user would otherwise find out only when the disk fills up.

@@ -1,22 +1,25 @@
 //! Dispatches the operations on volumes to their handlers.
 
 use super::{
-    ApiService, attach, errors, labels, moves, orphans, placement_rules, preconditions, qos,
-    rebuild_progress, recover, snapshots, verify, view::ClusterView, volumes,
+    ApiService, attach, errors, labels, moves, orphans, preconditions, qos, rebuild_progress,
+    recover, snapshots, verify,
+    view::ClusterView,
+    volumes::{self, settings},
 };
 use crate::{
     clock::now_s,
-    cluster::{Cluster, name_of},
+    cluster::{Cluster, name_of, volume_settings},
     controllers::scrub::scrubbing_node,
     peer::{ClientReport, ScrubRecord},
 };
 use holdfast_api::{
     ServiceFuture, VolumeApi,
     types::{
-        AttachVolume, ChangeLabels, Changed, ClientStatus, CreateVolume, ErrorBody, ErrorCode,
-        Expect, MoveVolume, RecoverVolume, Recovery, RelayVolume, ReleaseVolume, ResizeVolume,
-        ScrubStatus, SetDeletionProtection, SetPlacement, SetQos, SetReplicas, StrayVolume,
-        VerifyReport, VolumePage, VolumeSearch, VolumeStatus,
+        AttachVolume, ChangeLabels, ChangeSettings, Changed, ClientStatus, CreateVolume, ErrorBody,
+        ErrorCode, Expect, MoveVolume, RecoverVolume, Recovery, RelayVolume, ReleaseVolume,
+        ResizeVolume, ScrubStatus, SetDeletionProtection, SetPlacement, SetQos, SetReplicas,
+        SettingsChanged, StrayVolume, VerifyReport, VolumePage, VolumePatch, VolumeSearch,
+        VolumeStatus,
     },
 };
 
@@ -38,7 +41,10 @@ impl VolumeApi for ApiService {
         expect: Expect,
         change: ChangeLabels,
     ) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { labels::change(&self.context.cluster, &name, &expect, change).await })
+        let patch = VolumePatch { labels: change.labels, ..VolumePatch::default() };
+        Box::pin(async move {
+            settings::change(&self.context.cluster, &name, &expect, &patch).await.map(drop)
+        })
     }
 
     fn volume(&self, name: String) -> ServiceFuture<'_, VolumeStatus> {
@@ -50,16 +56,11 @@ impl VolumeApi for ApiService {
 
     fn create_volume(&self, create: CreateVolume) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let (name, qos) = (create.name.clone(), create.qos);
-            qos::check(&self.context.cluster, qos).await?;
+            let name = create.name.clone();
             let notice = match create.source.clone() {
                 Some(source) => snapshots::clones::create(&self.context, create, source).await?,
                 None => volumes::create(&self.context, create).await?,
             };
-            // A new volume has these limits already, and an existing one gets them.
-            if !qos.is_empty() {
-                qos::set(&self.context.cluster, &name, &Expect::default(), qos).await?;
-            }
             self.changed(&name, notice).await
         })
     }
@@ -76,11 +77,8 @@ impl VolumeApi for ApiService {
         expect: Expect,
         set: SetDeletionProtection,
     ) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            volumes::set_deletion_protection(&self.context.cluster, &name, &expect, set.enabled)
-                .await?;
-            self.changed(&name, None).await
-        })
+        let deletion_protection = Some(set.enabled);
+        self.set(name, expect, VolumePatch { deletion_protection, ..VolumePatch::default() })
     }
 
     fn resize_volume(
@@ -174,10 +172,8 @@ impl VolumeApi for ApiService {
         expect: Expect,
         set: SetReplicas,
     ) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            volumes::set_replicas(&self.context.cluster, &name, &expect, set).await?;
-            self.changed(&name, None).await
-        })
+        let (replicas, min_replicas) = (Some(set.replicas), set.min_replicas);
+        self.set(name, expect, VolumePatch { replicas, min_replicas, ..VolumePatch::default() })
     }
 
     fn recovery(&self, name: String) -> ServiceFuture<'_, Recovery> {
@@ -240,10 +236,7 @@ impl VolumeApi for ApiService {
     }
 
     fn set_qos(&self, name: String, expect: Expect, set: SetQos) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            qos::set(&self.context.cluster, &name, &expect, set).await?;
-            self.changed(&name, None).await
-        })
+        self.set(name, expect, VolumePatch { qos: set, ..VolumePatch::default() })
     }
 
     fn set_placement(
@@ -252,8 +245,35 @@ impl VolumeApi for ApiService {
         expect: Expect,
         set: SetPlacement,
     ) -> ServiceFuture<'_, Changed> {
+        self.set(name, expect, set.into())
+    }
+
+    fn change_settings(
+        &self,
+        name: String,
+        expect: Expect,
+        change: ChangeSettings,
+    ) -> ServiceFuture<'_, SettingsChanged> {
         Box::pin(async move {
-            placement_rules::set_placement(&self.context.cluster, &name, &expect, set).await?;
+            let (cluster, wanted) = (&self.context.cluster, &change.settings);
+            let settings::Plan { patch, after } = match change.dry_run {
+                true => settings::rehearse(cluster, &name, &expect, wanted).await?,
+                false => settings::change(cluster, &name, &expect, wanted).await?,
+            };
+            Ok(SettingsChanged {
+                volume: self.changed(&name, None).await?.volume,
+                changes: volume_settings::describe(patch),
+                settings: volume_settings::describe_all(&after.settings),
+            })
+        })
+    }
+}
+
+impl ApiService {
+    /// Serves a route that changes only some settings.
+    fn set(&self, name: String, expect: Expect, patch: VolumePatch) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            settings::change(&self.context.cluster, &name, &expect, &patch).await?;
             self.changed(&name, None).await
         })
     }

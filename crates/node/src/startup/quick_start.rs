@@ -48,18 +48,7 @@ pub(crate) async fn start(
             name: name.clone(),
             size_bytes: wanted.size_bytes.unwrap_or(VolumeConfig::SIZE_BYTES_DEFAULT),
             logical_block_bytes: wanted.logical_block_bytes,
-            stripes: None,
-            replicas: None,
-            min_replicas: None,
-            tags: Vec::new(),
-            zones: None,
-            near: None,
-            encrypted: false,
-            allow_degraded: false,
-            source: None,
-            spread_group: None,
-            reserve: false,
-            qos: Default::default(),
+            ..CreateVolume::default()
         };
         api::volumes::create(context, create).await.map_err(failed)?;
     }

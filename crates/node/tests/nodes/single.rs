@@ -78,7 +78,7 @@ async fn the_api_manages_a_volume_from_creation_to_deletion() {
     let bad = refused(client.create_volume(&create("Bad!", 4096)).await);
     assert_eq!(bad.0, ErrorCode::Invalid, "{}", bad.1);
     let mut three = create("three", 4096);
-    three.replicas = Some(3);
+    three.settings.replicas = Some(3);
     let few = refused(client.create_volume(&three).await);
     assert!(few.0 == ErrorCode::Conflict && few.1.contains("3 replicas need 3 nodes"), "{}", few.1);
 

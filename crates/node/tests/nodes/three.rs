@@ -109,7 +109,10 @@ async fn a_replica_created_after_a_resize_becomes_a_voter() {
     let away = nodes.pop().unwrap().stop().await;
     let here = nodes[0].client.clone();
     for name in ["demo", "idle"] {
-        let create = CreateVolume { replicas: Some(3), ..create(name, 4 << 20) };
+        let create = CreateVolume {
+            settings: holdfast_api::types::VolumePatch { replicas: Some(3), ..Default::default() },
+            ..create(name, 4 << 20)
+        };
         here.create_volume(&create).await.unwrap();
     }
     // The attached volume's resize is a log record, while the idle one's is only in the catalogue.
@@ -145,7 +148,10 @@ async fn a_replica_created_after_a_resize_becomes_a_voter() {
 async fn without_a_majority_volumes_are_served_and_changes_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = formed(cluster(dir.path(), 3)).await;
-    let create = CreateVolume { replicas: Some(1), ..create("demo", 4 << 20) };
+    let create = CreateVolume {
+        settings: holdfast_api::types::VolumePatch { replicas: Some(1), ..Default::default() },
+        ..create("demo", 4 << 20)
+    };
     let made = nodes[0].client.create_volume(&create).await.unwrap().volume;
     let home = made.replicas[0].node.clone();
     let index = nodes.iter().position(|node| node.config.name.as_ref() == Some(&home)).unwrap();

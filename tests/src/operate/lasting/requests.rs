@@ -144,6 +144,10 @@ impl Menu<'_> {
                 .with(|it| it.new_replicas = replicas),
             self.change("set_placement", json!({"spread_group": self.fresh})),
             self.change("set_qos", json!({"max_iops": 1000 + self.serial})),
+            self.change(
+                "change_settings",
+                json!({"qos": {"max_iops": 500 + self.serial}, "labels": {"patch": self.fresh}}),
+            ),
             self.change("label_volume", json!({"labels": {"change": self.fresh}})),
             self.change("set_deletion_protection", json!({"enabled": !is_locked})),
             self.change("scrub_volume", NONE),

@@ -49,7 +49,7 @@ class Cluster:
         method, path = OPERATIONS[operation]
         path = re.sub(r"{\w+}", "{}", path).format(*map(self.resolve, parameters))
         fields, body = {key: self.resolve(it) for key, it in fields.items()}, None
-        if method == "POST":
+        if method in ("POST", "PATCH"):
             body = json.dumps(fields)
         elif fields:
             path += "?" + urlencode(fields)

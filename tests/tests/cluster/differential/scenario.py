@@ -104,6 +104,9 @@ def provisioning(test):
     test.do("create_volume", name="kept", size_bytes=12 * MIB, stripes=stripes, spread_group="pg", reserve=True)
     test.until(is_healthy, "show_volume", "kept")
     test.do("resize_volume", "kept", size_bytes=24 * MIB)
+    for dry_run in (True, False):
+        test.do("change_settings", "kept", labels={"tier": "gold"}, qos={"weight": 200}, dry_run=dry_run)
+    test.do("change_settings", "kept", local=True, min_replicas=7, refused=400)
     test.do("set_placement", "kept", spread_group="none", reserve=False)
     test.do("set_placement", "kept", spread_group="a b", refused=400)
     test.do("set_placement", "kept", spread_group="other", reserve=True)

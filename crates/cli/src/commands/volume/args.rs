@@ -2,8 +2,8 @@
 
 use crate::{
     args::{
-        ApiArgs, CallArgs, DataSource, ExpectArgs, PlaceVolumeArgs, ProtectArgs, ProvisioningArgs,
-        QosArgs, RebalanceArgs, RequiredTags, RestoreArgs, VolumeSize, ZonesArg, typed,
+        ApiArgs, CallArgs, DataSource, ExpectArgs, MarkArgs, PlaceVolumeArgs, ProtectArgs, QosArgs,
+        RebalanceArgs, RequiredTags, RestoreArgs, SettingsArgs, VolumeSize, ZonesArg, typed,
         values::{block_size, volume_or_view},
     },
     commands::{
@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use clap::{Args, Subcommand};
-use holdfast_api::types::{CreateVolume, ZoneRule};
+use holdfast_api::types::{CreateVolume, VolumePatch, ZoneRule};
 use holdfast_meta::VolumeName;
 
 /// `holdfast volume …`
@@ -266,6 +266,8 @@ pub(crate) struct VolumeCreateArgs {
     #[command(flatten)]
     pub(crate) options: VolumeOptions,
     #[command(flatten)]
+    pub(crate) marks: MarkArgs,
+    #[command(flatten)]
     pub(crate) call: CallArgs,
 }
 
@@ -296,9 +298,7 @@ pub(crate) struct VolumeOptions {
     #[arg(long)]
     pub(crate) encrypted: bool,
     #[command(flatten)]
-    pub(crate) provisioning: ProvisioningArgs,
-    #[command(flatten)]
-    pub(crate) qos: QosArgs,
+    pub(crate) settings: SettingsArgs,
 }
 
 impl VolumeOptions {
@@ -307,15 +307,15 @@ impl VolumeOptions {
             name: name.to_string(),
             size_bytes,
             logical_block_bytes: Some(self.block_size),
-            replicas: self.replicas,
-            min_replicas: self.min_replicas,
             stripes: self.stripes,
-            tags: self.tags.as_ref().map(|tags| tags.0.clone()).unwrap_or_default(),
-            zones: (self.zones == ZonesArg::Hard).then_some(ZoneRule::Hard),
             encrypted: self.encrypted,
-            spread_group: self.provisioning.spread_group.clone(),
-            reserve: self.provisioning.reserve,
-            qos: self.qos.into(),
+            settings: VolumePatch {
+                replicas: self.replicas,
+                min_replicas: self.min_replicas,
+                tags: self.tags.as_ref().map(|tags| tags.0.clone()).filter(|it| !it.is_empty()),
+                zones: (self.zones == ZonesArg::Hard).then_some(ZoneRule::Hard),
+                ..self.settings.patch()
+            },
             ..CreateVolume::default()
         }
     }
@@ -339,9 +339,9 @@ pub(crate) struct CloneArgs {
     #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=holdfast_types::STRIPES_MAX.into()))]
     pub(crate) stripes: Option<u8>,
     #[command(flatten)]
-    pub(crate) provisioning: ProvisioningArgs,
+    pub(crate) settings: SettingsArgs,
     #[command(flatten)]
-    pub(crate) qos: QosArgs,
+    pub(crate) marks: MarkArgs,
     #[command(flatten)]
     pub(crate) call: CallArgs,
 }

@@ -211,8 +211,8 @@ impl Daemon {
                 disk: DISK,
                 ready: true,
             }],
-            replicas: create.replicas.unwrap_or(1),
-            min_replicas: create.min_replicas.unwrap_or(1),
+            replicas: create.settings.replicas.unwrap_or(1),
+            min_replicas: create.settings.min_replicas.unwrap_or(1),
         }))
     }
 }

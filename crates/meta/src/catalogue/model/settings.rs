@@ -115,7 +115,8 @@ macro_rules! settings {
             }
 
             /// The feature level that introduced the newest setting that this patch changes.
-            pub(crate) fn level(&self) -> FeatureLevel {
+            #[must_use]
+            pub fn level(&self) -> FeatureLevel {
                 FeatureLevel::V1 $(.max(match self.$name {
                     Some(_) => FeatureLevel::$level,
                     None => FeatureLevel::V1,

@@ -12,11 +12,9 @@ use crate::{
     storage::space::by_drive,
 };
 use futures_util::future::join_all;
-use holdfast_api::types::{
-    CreateVolume, DisplacedVolume, ErrorBody, ErrorCode, Reason, RestoreVolume,
-};
+use holdfast_api::types::{DisplacedVolume, ErrorBody, ErrorCode, Reason, RestoreVolume};
 use holdfast_backup::Point;
-use holdfast_meta::{Catalogue, InitialSetting, StripeRef, Volume, VolumeSource};
+use holdfast_meta::{Catalogue, StripeRef, Volume};
 use holdfast_replica::Deletion;
 use holdfast_types::{ReplicaId, VolumeId, advice};
 use std::{collections::BTreeSet, time::Duration};
@@ -40,14 +38,14 @@ impl Cost {
         opened: &Opened<'_>,
         (stored, point): (&Stored, &Point),
         (request, is_reserved): (&RestoreVolume, bool),
-        (new, source, settings): (CreateVolume, VolumeSource, Vec<InitialSetting>),
+        new: &volumes::Request,
     ) -> Result<Self, ErrorBody> {
         let (context, cluster) = (opened.context, &opened.context.cluster);
-        let size_bytes = new.size_bytes;
-        let replicas = match Box::pin(volumes::rehearse(context, new, source, settings)).await {
+        let size_bytes = new.create.size_bytes;
+        let replicas = match Box::pin(volumes::rehearse(context, new)).await {
             // A concurrent request has taken the name, which the creation examines.
             Err(error) if error.reason == Reason::Exists => return Ok(Self::default()),
-            planned => planned?,
+            planned => planned.map(|it| [vec![it.volume.members], it.further].concat())?,
         };
         let catalogue = cluster.catalogue();
         if catalogue.trash().next().is_none() {

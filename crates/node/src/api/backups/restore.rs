@@ -1,28 +1,35 @@
-//! Creates a restored volume or a standby, and turns a volume into a standby for a failback.
+//! Creates a restored volume or a standby, and turns a volume into a standby for a failback. This
+//! module gathers the facts and applies the step that [`plan`] chooses.
+
+pub(in crate::api) mod plan;
 
 use super::{
     Opened,
     cost::{self, Cost},
-    invalid, propose, source,
+    propose, source,
     stored::Stored,
 };
 use crate::{
-    api::{errors, provisioning, schedules::missing::FormerSettings, snapshots, volumes},
+    api::{
+        errors, provisioning,
+        schedules::{missing::FormerSettings, restored},
+        snapshots,
+        volumes::{self, Request, both},
+    },
     clock::{compact_time, format_time, now_ms, now_s},
     controllers::{
         backups::{Stamp, detached, settings::note_restored, stored_settings},
-        snapshots::create::create,
+        snapshots::create::create as take_snapshot,
     },
 };
-use holdfast_api::types::{
-    CreateVolume, DeletedVolume, ErrorBody, ErrorCode, Reason, RestorePreview, RestoreVolume,
-    VolumeSettings,
-};
+use holdfast_api::types::{DeletedVolume, ErrorBody, RestorePreview, RestoreVolume};
 use holdfast_backup::Point;
 use holdfast_meta::{
-    BackupChange, CopiedState, FeatureLevel, InflowGuard, InflowStage, InitialSetting, Rejected,
-    SnapshotLabel, Volume, VolumeSource,
+    BackupChange, CopiedState, InflowGuard, InflowStage, InitialSetting, SnapshotLabel, Volume,
+    VolumeName,
 };
+use holdfast_types::VolumeId;
+use plan::{Facts, Reservation, Step};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
 
@@ -31,180 +38,192 @@ const MARKER_MAX: Duration = Duration::from_secs(3);
 /// How long a request waits for the target to record that a name has returned to a stored volume.
 const SUCCESSION_MAX: Duration = Duration::from_secs(3);
 
+/// A restore that is planned, and has changed nothing yet.
+struct Planned {
+    name: VolumeName,
+    stored: Stored,
+    step: Step,
+    /// The deleted volumes that must keep their last copy.
+    spared: BTreeSet<VolumeId>,
+    /// What a dry run answers. Its notice has the warnings about the stored state.
+    preview: RestorePreview,
+}
+
 /// Returns the volume's name, a notice for the caller, and the settings that the source had.
 pub(super) async fn restore(
     opened: &Opened<'_>,
     request: RestoreVolume,
 ) -> Result<(String, Option<String>, FormerSettings), ErrorBody> {
-    run(opened, request, false).await.map(|(it, former)| (it.name, it.notice, former))
+    let planned = Box::pin(observe_and_plan(opened, &request, false)).await?;
+    let Planned { name, stored, preview, .. } = &planned;
+    let catalogue = opened.context.cluster.catalogue();
+    let deleted =
+        catalogue.trash().find(|it| it.repository(&opened.name) == stored.repository.id());
+    let former = FormerSettings::stored(&opened.name, &stored_settings(&stored.timeline.root))
+        .with_trashed(deleted);
+    let notice = match &planned.step {
+        Step::Follows | Step::Repeated { .. } => preview.notice.clone(),
+        Step::Demote { volume, settings } => {
+            both(Some(demote(opened, &planned, *volume, settings).await?), preview.notice.clone())
+        }
+        Step::Create { request: new, reservation } => {
+            Box::pin(create(opened, &planned, new, (*reservation, request.standby))).await?
+        }
+    };
+    Ok((name.to_string(), notice, former))
 }
 
-/// Takes the steps of [`restore`] up to its first change.
+/// The dry run of [`restore`].
 pub(super) async fn preview(
     opened: &Opened<'_>,
     request: RestoreVolume,
 ) -> Result<RestorePreview, ErrorBody> {
-    if request.overwrite {
-        return Err(invalid("a failback has no preview"));
-    }
-    run(opened, request, true).await.map(|(preview, _)| preview)
+    Ok(Box::pin(observe_and_plan(opened, &request, true)).await?.preview)
 }
 
-async fn run(
+async fn observe_and_plan(
     opened: &Opened<'_>,
-    request: RestoreVolume,
+    request: &RestoreVolume,
     is_dry_run: bool,
-) -> Result<(RestorePreview, FormerSettings), ErrorBody> {
-    let context = opened.context;
-    let RestoreVolume { backup, at_ms, standby, overwrite, .. } = &request;
-    if usize::from(backup.is_some()) + usize::from(at_ms.is_some()) + usize::from(*standby) > 1 {
-        return Err(invalid("give at most one of a backup, a time and standby"));
-    }
-    if *overwrite && !standby {
-        return Err(invalid("only a standby can overwrite a volume; restore under another name"));
-    }
-    if let Some(at_ms) = at_ms.filter(|at_ms| *at_ms > now_ms()) {
-        return Err(invalid(format!(
-            "{} is in the future; check the time zone",
-            format_time(at_ms)
-        )));
-    }
-    let (stored, doubts) = source::choose(opened, &request).await?;
-    let (settings, repository) = (stored_settings(&stored.timeline.root), stored.repository.id());
-    let name = request.name.clone().unwrap_or_else(|| settings.name.clone());
-    let former = FormerSettings::stored(&opened.name, &settings).with_trashed(
-        context.cluster.catalogue().trash().find(|it| it.repository(&opened.name) == repository),
-    );
-    let point = source::point(opened, &stored, &request).await?;
-    let suffix = backup.clone().or(at_ms.map(|at_ms| at_ms.to_string())).map(|it| format!("@{it}"));
-    let source = format!("{}/{repository}{}", opened.name, suffix.unwrap_or_default());
-    let existing = context.cluster.catalogue().by_name(&errors::parse(&name)?).cloned();
-    let follows =
-        |it: &Volume| it.is_standby() && it.inflow().is_some_and(|it| it.repository == repository);
-    let mut outcome = RestorePreview {
-        name: name.clone(),
-        source: repository.to_string(),
+) -> Result<Planned, ErrorBody> {
+    let cluster = &opened.context.cluster;
+    plan::check(request, is_dry_run, now_ms()).map_err(|it| it.answer(cluster))?;
+    let (stored, doubts) = source::choose(opened, request).await?;
+    let point = source::point(opened, &stored, request).await?;
+    let catalogue = cluster.catalogue();
+    let facts = facts(opened, &catalogue, request, (&stored, &point))?;
+    let mut step = plan::plan(request, &facts).map_err(|it| it.answer(cluster))?;
+
+    let (name, mut spared) = (facts.name, BTreeSet::new());
+    let mut preview = RestorePreview {
+        name: name.to_string(),
+        source: facts.repository.to_string(),
         time_ms: point.time_ms,
         data_bytes: point.data_bytes(),
-        exists: existing.is_some(),
-        ..RestorePreview::default()
+        exists: !matches!(step, Step::Create { .. }),
+        displaced: Vec::new(),
+        notice: doubts,
     };
-    let notice = match existing {
-        Some(held) if request.stripes.is_some_and(|count| count != held.id.stripe_count()) => {
-            let message =
-                format!("a volume named {name} exists, and has another number of stripes");
-            return Err(ErrorBody::new(
-                ErrorCode::Conflict,
-                message,
-                "choose another name with --as",
-            )
-            .because(Reason::Exists));
-        }
-        Some(held) if *standby && follows(&held) => None,
-        Some(held) if is_repeated(&held, &request, &source, &point) => {
-            let notice =
-                format!("volume {name} was already restored from there, and is left as it is");
-            // Either a crash has interrupted the first request, or the user has made the volume thin.
-            let thin =
-                (settings.reserve && name == settings.name && !held.settings.reserve).then(|| {
-                    "its space is no longer reserved; see `holdfast volume place --help`".to_owned()
-                });
-            return Ok((
-                RestorePreview { notice: volumes::both(Some(notice), thin), ..outcome },
-                former,
-            ));
-        }
-        Some(held) if *overwrite => {
-            let (cluster, inherited) =
-                (&context.cluster, inherited_settings(opened, &name, &settings, &request)?);
-            let notice = demote(opened, &stored, &held, &settings).await?;
-            for setting in inherited {
-                let command = setting
-                    .command(held.id, held.settings.replicas)
-                    .for_level(cluster.meta.feature_level());
-                cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+    match &mut step {
+        Step::Follows | Step::Demote { .. } => {}
+        Step::Repeated { is_thinned } => preview.notice = repeated(&name, *is_thinned),
+        Step::Create { request: new, reservation } => {
+            if request.backup.is_none() && request.at_ms.is_none() {
+                let later = both(lacks_changes(opened, &stored, &point), in_trash(opened, &stored));
+                preview.notice = both(later, preview.notice);
             }
-            Some(notice)
+            if is_dry_run || cost::may_be_refused(opened, &stored, request) {
+                let is_reserved = *reservation == Reservation::Afterwards;
+                let cost = Cost::of(opened, (&stored, &point), (request, is_reserved), new).await?;
+                spared = cost.accept(&cluster.catalogue(), request)?;
+                preview.displaced = cost.displaced;
+            }
+            new.extras.extend((!spared.is_empty()).then(|| InitialSetting::Spare(spared.clone())));
         }
-        Some(_) => {
-            let remedy = if *standby {
-                "choose another name with --as, or give --overwrite"
-            } else {
-                "delete it, or choose another name with --as"
-            };
-            let message = format!("a volume named {name} exists");
-            return Err(
-                ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::Exists)
-            );
+    }
+    Ok(Planned { name, stored, step, spared, preview })
+}
+
+fn facts<'a>(
+    opened: &Opened<'_>,
+    catalogue: &'a holdfast_meta::Catalogue,
+    request: &RestoreVolume,
+    (stored, point): (&Stored, &Point),
+) -> Result<Facts<'a>, ErrorBody> {
+    let (context, root) = (opened.context, &stored.timeline.root);
+    let settings = stored_settings(root);
+    let name: VolumeName = errors::parse(request.name.as_ref().unwrap_or(&settings.name))?;
+    let copied = catalogue.by_name(&name).and_then(copied_state);
+    Ok(Facts {
+        catalogue,
+        target: opened.name.clone(),
+        repository: stored.repository.id(),
+        primary: root
+            .owner
+            .filter(|it| *it == context.backups.owner(it.volume))
+            .map(|it| it.volume),
+        point: serde_json::json!(point).to_string(),
+        size_bytes: point.size_bytes,
+        has_same_data: copied.map(|it| point.has_data(it.backup, it.replayed_lsn)),
+        schedules: restored::settings(&context.cluster, name.as_str(), &opened.name, &settings),
+        stored: settings,
+        name,
+    })
+}
+
+/// The stored state that a volume is being restored from, or was restored from.
+fn copied_state(volume: &Volume) -> Option<CopiedState> {
+    match volume.inflow().map(|it| &it.stage) {
+        Some(InflowStage::Restore { point, .. }) => Some(String::from(point.clone()).into()),
+        _ => volume.backups.copied.clone(),
+    }
+}
+
+fn repeated(name: &VolumeName, is_thinned: bool) -> Option<String> {
+    let thin = "its space is no longer reserved; see `holdfast volume place --help`";
+    let left = format!("volume {name} was already restored from there, and is left as it is");
+    both(Some(left), is_thinned.then(|| thin.to_owned()))
+}
+
+/// Creates the volume, whose data then arrives in the background. Returns a notice.
+async fn create(
+    opened: &Opened<'_>,
+    Planned { name, stored, spared, preview, .. }: &Planned,
+    request: &Request,
+    (reservation, is_standby): (Reservation, bool),
+) -> Result<Option<String>, ErrorBody> {
+    let (context, name) = (opened.context, name.as_str());
+    let as_of = Stamp::now(&context.backups);
+    let created = volumes::create_from(context, request).await?;
+    wait_for_marker(opened, name).await;
+    let thin = match reservation {
+        Reservation::None => None,
+        Reservation::Afterwards => {
+            Box::pin(provisioning::reserve_restored(&context.cluster, name, spared.clone())).await
         }
-        None => {
-            let (target, from) = (opened.name.clone(), source);
-            let source = match standby {
-                true => VolumeSource::Standby(target, repository, from),
-                false => {
-                    let point = serde_json::json!(point).to_string();
-                    VolumeSource::Restore { target, repository, point, from }
-                }
-            };
-            let mut inherited = inherited_settings(opened, &name, &settings, &request)?;
-            let new = build_create_request(
-                &context.cluster.catalogue(),
-                &name,
-                &settings,
-                &point,
-                &request,
-            )?;
-            let is_newest = backup.is_none() && at_ms.is_none();
-            let lacking =
-                volumes::both(lacks_changes(opened, &stored, &point), in_trash(opened, &stored))
-                    .filter(|_| is_newest);
-            let mut spared = BTreeSet::new();
-            if is_dry_run || cost::may_be_refused(opened, &stored, &request) {
-                let new = (new.clone(), source.clone(), inherited.clone());
-                let is_reserved = settings.reserve && name == settings.name && !standby;
-                let cost =
-                    Cost::of(opened, (&stored, &point), (&request, is_reserved), new).await?;
-                spared = cost.accept(&context.cluster.catalogue(), &request)?;
-                outcome.displaced = cost.displaced;
-            }
-            if !spared.is_empty() && context.cluster.meta.feature_level() >= FeatureLevel::V9 {
-                inherited.push(InitialSetting::Spare(spared.clone()));
-            }
-            if is_dry_run {
-                return Ok((
-                    RestorePreview { notice: volumes::both(lacking, doubts), ..outcome },
-                    former,
-                ));
-            }
-            let as_of = Stamp::now(&context.backups);
-            let created = volumes::create_from(context, new, source, inherited).await?;
-            wait_for_marker(opened, &name).await;
-            let thin = match settings.reserve && name == settings.name {
-                // Each of a standby's markers would need the free space for a snapshot.
-                true if *standby => {
-                    Some("unlike its source, the standby has no reserved space".to_owned())
-                }
-                true => {
-                    Box::pin(provisioning::reserve_restored(&context.cluster, &name, spared)).await
-                }
-                false => None,
-            };
-            let created = volumes::both(created, thin);
-            let state = format!("{} ({repository}) in {}", settings.name, opened.name);
-            let what = match standby {
-                true => format!("follows {state} as a standby"),
-                false => format!("restoring {state} as of {}", format_time(point.time_ms)),
-            };
-            context.cluster.events.record(format!("volume {name}: {what}"));
-            let unrecorded = if *standby {
-                None
-            } else {
-                record_succession(opened, &stored, &name, &as_of).await
-            };
-            volumes::both(volumes::both(Some(what), lacking), volumes::both(created, unrecorded))
+        Reservation::Dropped => {
+            Some("unlike its source, the standby has no reserved space".to_owned())
         }
     };
-    Ok((RestorePreview { notice: volumes::both(notice, doubts), ..outcome }, former))
+    let source = stored_settings(&stored.timeline.root).name;
+    let state = format!("{source} ({}) in {}", preview.source, opened.name);
+    let what = match is_standby {
+        true => format!("follows {state} as a standby"),
+        false => format!("restoring {state} as of {}", format_time(preview.time_ms)),
+    };
+    context.cluster.events.record(format!("volume {name}: {what}"));
+    let unrecorded = match is_standby {
+        true => None,
+        false => record_succession(opened, stored, name, &as_of).await,
+    };
+    Ok([Some(what), preview.notice.clone(), created, thin, unrecorded].into_iter().fold(None, both))
+}
+
+/// Keeps a volume's contents in a snapshot, and makes it a standby. Returns a notice.
+async fn demote(
+    opened: &Opened<'_>,
+    Planned { name, stored, .. }: &Planned,
+    volume: VolumeId,
+    settings: &[InitialSetting],
+) -> Result<String, ErrorBody> {
+    let cluster = &opened.context.cluster;
+    let snapshot = format!("before-standby-{}", compact_time(now_s()).unwrap_or_default());
+    let label = SnapshotLabel { name: Some(errors::parse(&snapshot)?), ..SnapshotLabel::default() };
+    take_snapshot(cluster, &[volume], &label).await.map_err(|it| snapshots::failed(cluster, it))?;
+    let (target, repository) = (opened.name.clone(), stored.repository.id());
+    propose(opened.context, BackupChange::Demote { volume, target, repository }).await?;
+    wait_for_marker(opened, name.as_str()).await;
+    let notice =
+        format!("is a standby now, and snapshot {name}@{snapshot} keeps its previous contents");
+    cluster.events.record(format!("volume {name}: {notice}"));
+    let replicas = errors::volume(cluster, name.as_str())?.settings.replicas;
+    for setting in settings {
+        for command in setting.clone().command(volume, replicas).lower(cluster.meta.feature_level())
+        {
+            cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+        }
+    }
+    Ok(format!("volume {name} {notice}"))
 }
 
 /// Makes `stored` the last holder of its name, if it is restored under that name. It returns a
@@ -230,24 +249,6 @@ async fn record_succession(
     (!is_noted).then(|| {
         format!("the target has not recorded which volume is now named {name}; back it up soon")
     })
-}
-
-/// Whether `held` is the result of the same request. This compares the restored state too, because
-/// the newest state changes over time and the name of a deleted backup can be reused.
-fn is_repeated(held: &Volume, request: &RestoreVolume, source: &str, point: &Point) -> bool {
-    let running = held.inflow().and_then(|it| match &it.stage {
-        InflowStage::Restore { point, .. } => Some(CopiedState::from(String::from(point.clone()))),
-        InflowStage::Standby { .. } => None,
-    });
-    let has_same_data = match running.as_ref().or(held.backups.copied.as_ref()) {
-        Some(it) => request.at_ms.is_some() || point.has_data(it.backup, it.replayed_lsn),
-        // Release 0.5 did not record which state it restored.
-        None => request.at_ms.is_some() || request.backup.is_some(),
-    };
-    !request.standby
-        && !held.is_standby()
-        && held.backups.restored_from.as_deref() == Some(source)
-        && has_same_data
 }
 
 /// A warning, if the trash has the source or a volume of its name. It names the last one deleted.
@@ -282,115 +283,4 @@ async fn wait_for_marker(opened: &Opened<'_>, name: &str) {
     let marked = catalogues
         .wait_for(|it| !it.marks_inflows() || !it.find_volume(name).is_some_and(is_waiting));
     let _ = timeout(MARKER_MAX, marked).await;
-}
-
-/// Completes the request with the stored settings.
-fn build_create_request(
-    catalogue: &holdfast_meta::Catalogue,
-    name: &str,
-    stored: &VolumeSettings,
-    point: &Point,
-    request: &RestoreVolume,
-) -> Result<CreateVolume, ErrorBody> {
-    let size_bytes = request.size_bytes.unwrap_or(point.size_bytes);
-    if size_bytes < point.size_bytes {
-        let message =
-            format!("the volume must have at least the {} bytes of its source", point.size_bytes);
-        return Err(invalid(message).because(Reason::SmallerThanSource));
-    }
-    let replicas = request.replicas.unwrap_or(stored.replicas);
-    // A backup does not record whether the user chose its minimum. One that equals the default is
-    // restored as a default, so that it suits the new count and a cluster that is still small.
-    let usual = holdfast_meta::default_minimum(stored.replicas, stored.replicas.into());
-    let is_default = catalogue.defaults_to_two_copies() && stored.min_replicas == usual;
-    let inherited = (!is_default).then_some(stored.min_replicas.min(replicas));
-    // A copy under another name is no member of the original's group.
-    let rejoins = name == stored.name && catalogue.feature_level() >= FeatureLevel::V8;
-    Ok(CreateVolume {
-        name: name.to_owned(),
-        size_bytes,
-        logical_block_bytes: Some(stored.logical_block_bytes),
-        replicas: Some(replicas),
-        stripes: request.stripes.or(stored.stripes),
-        min_replicas: request.min_replicas.or(inherited),
-        tags: request.tags.clone().unwrap_or_else(|| stored.tags.clone()),
-        zones: Some(request.zones.unwrap_or(stored.zones)),
-        near: request.near.clone(),
-        encrypted: request.encrypted.unwrap_or(stored.encrypted),
-        allow_degraded: true,
-        source: None,
-        spread_group: stored.spread_group.clone().filter(|_| rejoins),
-        reserve: false,
-        qos: Default::default(),
-    })
-}
-
-/// Keeps a volume's contents in a snapshot, and makes it a standby. Returns a notice.
-async fn demote(
-    opened: &Opened<'_>,
-    stored: &Stored,
-    volume: &Volume,
-    settings: &VolumeSettings,
-) -> Result<String, ErrorBody> {
-    let (context, name) = (opened.context, &volume.name);
-    let conflict =
-        |message: String, remedy: &str| Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
-    if stored.timeline.root.owner == Some(context.backups.owner(volume.id)) {
-        return conflict(
-            format!("volume {name} is the primary of these backups"),
-            "promote a standby in another cluster first",
-        );
-    }
-    if volume.logical_block_bytes != settings.logical_block_bytes {
-        return conflict(
-            format!("volume {name} has another sector size than its source"),
-            "create a new standby instead",
-        );
-    }
-    if let Some(attached) = volume.attached {
-        return Err(errors::refused(
-            &context.cluster,
-            Rejected::Attached(volume.reported_node(attached)).into(),
-        ));
-    }
-    let snapshot = format!("before-standby-{}", compact_time(now_s()).unwrap_or_default());
-    let label = SnapshotLabel { name: Some(errors::parse(&snapshot)?), ..SnapshotLabel::default() };
-    create(&context.cluster, &[volume.id], &label)
-        .await
-        .map_err(|error| snapshots::failed(&context.cluster, error))?;
-    let (target, repository) = (opened.name.clone(), stored.repository.id());
-    propose(context, BackupChange::Demote { volume: volume.id, target, repository }).await?;
-    wait_for_marker(opened, name.as_str()).await;
-    let notice =
-        format!("is a standby now, and snapshot {name}@{snapshot} keeps its previous contents");
-    context.cluster.events.record(format!("volume {name}: {notice}"));
-    Ok(format!("volume {name} {notice}"))
-}
-
-/// The stored settings that the volume `name` takes over.
-fn inherited_settings(
-    opened: &Opened<'_>,
-    name: &str,
-    stored: &VolumeSettings,
-    request: &RestoreVolume,
-) -> Result<Vec<InitialSetting>, ErrorBody> {
-    let mut all = Vec::from_iter(stored.local.then_some(InitialSetting::KeepLocal));
-    all.extend(stored.qos.map(crate::api::qos::from_api).map(InitialSetting::Qos));
-    let crosses_zones = stored.qos.is_some_and(|qos| qos.cross_zone_reads)
-        && opened.context.cluster.meta.feature_level() >= FeatureLevel::V8;
-    all.extend(crosses_zones.then_some(InitialSetting::CrossZoneReads));
-    if request.with_schedules {
-        all.push(InitialSetting::Labels(stored.labels.clone()));
-        all.extend(crate::api::schedules::restored::settings(
-            &opened.context.cluster,
-            name,
-            &opened.name,
-            stored,
-        )?);
-        // A standby takes the protection over when it is promoted.
-        let keep_s =
-            stored.protection_keep_s.filter(|_| !request.standby && opened.writable().is_ok());
-        all.extend(keep_s.map(|keep_s| InitialSetting::Protection(opened.name.clone(), keep_s)));
-    }
-    Ok(all)
 }

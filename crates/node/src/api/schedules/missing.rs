@@ -1,7 +1,7 @@
 //! Tells the user which schedules and protection a volume has come back without, and how to get them.
 
 use crate::controllers::schedules::to_api;
-use holdfast_api::types::{StoredSchedule, VolumeSettings};
+use holdfast_api::types::{StoredSchedule, StoredSettings};
 use holdfast_meta::{
     Catalogue,
     ScheduleAction::{self, Backup, Drill, Snapshot},
@@ -27,7 +27,7 @@ pub(in crate::api) struct FormerSettings {
 
 impl FormerSettings {
     /// The settings that `target` has stored.
-    pub(in crate::api) fn stored(target: &TargetName, settings: &VolumeSettings) -> Self {
+    pub(in crate::api) fn stored(target: &TargetName, settings: &StoredSettings) -> Self {
         let by_action = [
             (Snapshot, &settings.snapshot_schedules),
             (Backup, &settings.backup_schedules),

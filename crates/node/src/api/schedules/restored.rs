@@ -1,7 +1,7 @@
 //! Gives a restored volume or a standby its stored schedules.
 
 use crate::{api::errors, cluster::Cluster, controllers::schedules::earlier_cron};
-use holdfast_api::types::{ErrorBody, PutSchedule, StoredSchedule, VolumeSettings};
+use holdfast_api::types::{ErrorBody, PutSchedule, StoredSchedule, StoredSettings};
 use holdfast_meta::{
     InitialSetting,
     ScheduleAction::{Backup, Drill, Snapshot},
@@ -16,7 +16,7 @@ pub(in crate::api) fn settings(
     cluster: &Cluster,
     volume: &str,
     target: &TargetName,
-    settings: &VolumeSettings,
+    settings: &StoredSettings,
 ) -> Result<Vec<InitialSetting>, ErrorBody> {
     let (catalogue, mut found) = (cluster.catalogue(), Vec::new());
     let has_schedule = |key: &ScheduleKey| {

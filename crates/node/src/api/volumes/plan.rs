@@ -1,219 +1,230 @@
-//! Plans the creation of a volume. Planning changes nothing, so it also serves as a rehearsal.
+//! Decides how many replicas a new volume starts with, and on which disks.
+//!
+//! Asking nodes is slow in a large cluster, so a plan starts from the catalogue alone, and names each
+//! further fact that it needs.
 
-use super::disks::{choose_healthy, healthy_disks};
-use crate::{
-    api::{
-        default_replicas, errors, placement_rules, provisioning, qos, stripes,
-        trash::room::{self, Opening, Wanted},
-    },
-    context::NodeContext,
-    security::volume_keys,
-};
-use holdfast_api::types::{CreateVolume, ErrorBody, ErrorCode, Reason};
+use super::{Refusal, Request};
+use crate::{api::default_replicas, cluster::BrokenPaths};
 use holdfast_meta::{
-    Catalogue, Command, Creation, Drive, FeatureLevel, InitialSetting, NewVolume, PartRef,
-    PlacementRules, SchedulingState, VolumeName, VolumeSource, placement,
+    Catalogue, Command, Creation, Drive, FillLimits, MEMBERS_MAX, NewVolume, PartRef, Rejected,
+    ReplicaMember, SchedulingState, VolumeSettings,
+    placement::{self, PlacementRequest, Wishes},
+    repair_controller::{ObservedState, shortfall_bytes},
 };
-use holdfast_types::{HistoryId, VolumeId};
+use holdfast_replica::REPLICAS_PER_DISK_MAX;
+use holdfast_types::{DiskId, HistoryId, NodeId, VolumeId};
+use std::collections::BTreeSet;
 
-/// A request to create a volume, whose values have been parsed.
-pub(super) struct Request {
-    pub(super) create: CreateVolume,
-    pub(super) name: VolumeName,
-    pub(super) rules: PlacementRules,
-    pub(super) source: VolumeSource,
-    stripes: u8,
-    settings: Vec<InitialSetting>,
+/// What is known for the placement of one volume.
+pub(super) struct Facts<'a> {
+    pub(super) catalogue: &'a Catalogue,
+    /// The limits of the disks that have none of their own.
+    pub(super) fill_limits: FillLimits,
+    /// The node that should hold a replica.
+    pub(super) near: Option<NodeId>,
+    /// The random ids of the volume and of its history.
+    pub(super) ids: (VolumeId, HistoryId),
+    /// The answer to [`Need::WorkingDisks`].
+    pub(super) working_disks: Option<BTreeSet<DiskId>>,
+    /// The answers to [`Need::Survey`].
+    pub(super) survey: Survey,
+    /// The answer to [`Need::Key`].
+    pub(super) wrapped_key: Option<String>,
 }
 
-/// The volume that a request would create.
-pub(super) struct Plan {
-    pub(super) new: Creation,
-    /// The number of replicas that it starts with.
-    pub(super) replicas: u8,
-    /// The number of replicas and the minimum that it should have in the end.
-    pub(super) wanted: (u8, u8),
+/// What some nodes have reported about their disks and their paths to other nodes.
+#[derive(Default)]
+pub(super) struct Survey {
+    pub(super) asked: BTreeSet<NodeId>,
+    pub(super) healthy: BTreeSet<DiskId>,
+    pub(super) paths: BrokenPaths,
+    pub(super) observed: ObservedState,
 }
 
-impl Request {
-    pub(super) async fn parse(
-        context: &NodeContext,
-        create: CreateVolume,
-        source: VolumeSource,
-        mut settings: Vec<InitialSetting>,
-    ) -> Result<Self, ErrorBody> {
-        let name: VolumeName = errors::parse(&create.name)?;
-        super::check_size(create.size_bytes)?;
-        let stripes = stripes::count(&context.cluster, create.stripes).await?;
-        let zones = placement_rules::zones(create.zones.unwrap_or_default());
-        let rules = PlacementRules { tags: placement_rules::tags(&create.tags)?, zones };
-        settings.extend(provisioning::initial(&context.cluster, &create).await?);
-        Ok(Self { create, name, rules, source, stripes, settings })
+/// A fact that the plan cannot do without.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    /// The working disks of the whole cluster.
+    WorkingDisks,
+    /// The health, the free space and the paths of these nodes.
+    Survey(Vec<NodeId>),
+    /// A new key for the volume.
+    Key,
+}
+
+/// Why there is no plan.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Unplanned {
+    Needs(Need),
+    Refused(Refusal),
+}
+
+impl From<Rejected> for Unplanned {
+    fn from(rejected: Rejected) -> Self {
+        Self::Refused(rejected.into())
+    }
+}
+
+/// The log entry that creates the volume with `settings`, at the newest feature level.
+pub(super) fn plan(
+    request: &Request,
+    settings: &VolumeSettings,
+    facts: &Facts<'_>,
+) -> Result<Creation, Unplanned> {
+    let (create, mut settings) = (&request.create, settings.clone());
+    let count = first_count(request, &settings, facts)?;
+    if may_degrade(request, &settings) {
+        // Writes would block until the cluster has grown.
+        settings.min_replicas = settings.min_replicas.map(|it| it.min(count));
+    }
+    let mut further = choose_disks(request, &settings, count, facts)?;
+    if create.encrypted && facts.wrapped_key.is_none() {
+        return Err(Unplanned::Needs(Need::Key));
+    }
+    let volume = NewVolume {
+        id: facts.ids.0,
+        name: request.name.clone(),
+        size_bytes: create.size_bytes,
+        logical_block_bytes: (create.logical_block_bytes)
+            .unwrap_or(crate::VolumeConfig::LOGICAL_BLOCK_BYTES_DEFAULT),
+        history: facts.ids.1,
+        members: further.remove(0),
+        replicas: count,
+        min_replicas: 1,
+    };
+    let new = Creation {
+        further,
+        wrapped_key: facts.wrapped_key.clone(),
+        source: request.source.clone(),
+        settings: request.extras.clone(),
+        ..volume.into()
+    };
+    let new = new.with_settings(&settings);
+    facts.catalogue.clone().apply(&Command::CreateVolume(Box::new(new.clone())))?;
+    Ok(new)
+}
+
+/// What each stripe needs if it has this many `replicas`.
+pub(super) fn stripe<'a>(
+    request: &Request,
+    settings: &'a VolumeSettings,
+    replicas: u8,
+) -> PlacementRequest<'a> {
+    let size_bytes = request.create.size_bytes.div_ceil(request.stripes().into());
+    PlacementRequest { replicas, size_bytes, rules: &settings.rules }
+}
+
+/// The volume is refused if it cannot start with this many replicas.
+pub(super) fn fewest_replicas(request: &Request, settings: &VolumeSettings) -> u8 {
+    match may_degrade(request, settings) || request.has_default_count() {
+        true => settings.min_replicas.unwrap_or(1),
+        false => settings.replicas,
+    }
+}
+
+/// Invalid counts are not adjusted, so that the catalogue refuses them.
+fn may_degrade(request: &Request, settings: &VolumeSettings) -> bool {
+    request.create.allow_degraded
+        && (1..=settings.replicas).contains(&settings.min_replicas.unwrap_or(1))
+        && usize::from(settings.replicas) <= MEMBERS_MAX
+}
+
+/// The number of replicas that the volume starts with. The repair controller adds the others.
+fn first_count(
+    request: &Request,
+    settings: &VolumeSettings,
+    facts: &Facts<'_>,
+) -> Result<u8, Unplanned> {
+    let (catalogue, wanted) = (facts.catalogue, settings.replicas);
+    if may_degrade(request, settings) {
+        let working = facts.working_disks.as_ref().ok_or(Unplanned::Needs(Need::WorkingDisks))?;
+        let usable = |disk: PartRef<'_>| working.contains(&disk.id) && facts.is_open(disk);
+        let fits =
+            |count| placement::check(catalogue, stripe(request, settings, count), &usable).is_ok();
+        let (least, nodes) =
+            (settings.min_replicas.unwrap_or(1), catalogue.storage_nodes().count());
+        Ok(default_replicas::degraded(wanted, least, nodes, fits))
+    } else if request.has_default_count() {
+        Ok(default_replicas::available(catalogue).min(wanted))
+    } else {
+        Ok(wanted)
+    }
+}
+
+/// The members of each stripe. Only the nodes of the first choice are surveyed, unless one of their
+/// disks or paths fails, or a disk is short of space.
+fn choose_disks(
+    request: &Request,
+    settings: &VolumeSettings,
+    count: u8,
+    facts: &Facts<'_>,
+) -> Result<Vec<Vec<ReplicaMember>>, Unplanned> {
+    let Facts { catalogue, survey, near, .. } = facts;
+    let stripe = stripe(request, settings, count);
+    let place = |observed: &ObservedState, reserve, usable: &dyn Fn(PartRef<'_>) -> bool| {
+        let wishes = Wishes { near: *near, group: settings.spread_group.as_ref(), reserve };
+        let space = (observed, facts.fill_limits);
+        placement::place_volume(catalogue, space, stripe, request.stripes(), wishes, usable)
+    };
+    // Only the disks refuse a reservation, because they have the numbers and can purge their trash.
+    let first = place(&ObservedState::default(), false, &|disk| facts.is_open(disk))
+        .map_err(|cause| Unplanned::Refused(facts.blame_full_disks(cause)))?;
+    let members = first.concat();
+    survey.require(members.iter().map(|it| it.node))?;
+    if facts.are_sound(&members, stripe.size_bytes) {
+        return Ok(first);
+    }
+    survey.require(catalogue.active_nodes().map(|it| it.id))?;
+    let suspects = survey.paths.suspects();
+    let healthy = |disk: PartRef<'_>| survey.healthy.contains(&disk.id) && facts.is_open(disk);
+    let connected = |disk: PartRef<'_>| healthy(disk) && !suspects.contains(&disk.drive.node);
+    let second = place(&survey.observed, settings.reserve, &connected)
+        .or_else(|_| place(&survey.observed, settings.reserve, &healthy));
+    // If too few disks are healthy, the first choice stands, because its disks may return.
+    Ok(second.unwrap_or(first))
+}
+
+impl Survey {
+    fn require(&self, nodes: impl Iterator<Item = NodeId>) -> Result<(), Unplanned> {
+        let missing = Vec::from_iter(BTreeSet::from_iter(nodes).difference(&self.asked).copied());
+        if missing.is_empty() { Ok(()) } else { Err(Unplanned::Needs(Need::Survey(missing))) }
+    }
+}
+
+impl Facts<'_> {
+    /// Whether the catalogue allows another replica on a disk.
+    fn is_open(&self, disk: PartRef<'_>) -> bool {
+        placement::accepts(self.catalogue, disk, false)
+            && self.catalogue.disk_totals(disk.id).volumes < REPLICAS_PER_DISK_MAX
     }
 
-    fn placement(&self, replicas: u8) -> placement::PlacementRequest<'_> {
-        let size_bytes = self.create.size_bytes.div_ceil(self.stripes.into());
-        placement::PlacementRequest { replicas, size_bytes, rules: &self.rules }
+    /// Whether the survey has found nothing against these replicas, of which each has `size_bytes`.
+    fn are_sound(&self, members: &[ReplicaMember], size_bytes: u64) -> bool {
+        let Self { catalogue, survey, .. } = self;
+        // No other choice has room for a replica that is larger than every disk.
+        let may_fit = catalogue.drives().any(|disk| size_bytes <= disk.capacity_bytes);
+        let has_room = |disk: DiskId| {
+            let here = members.iter().filter(|it| it.disk.drive() == disk.drive()).count();
+            let bytes = size_bytes.saturating_mul(here as u64);
+            let limits = catalogue.fill_limits(disk.drive()).unwrap_or(self.fill_limits);
+            let space = survey.observed.spaces.get(&disk);
+            space.is_none_or(|it| shortfall_bytes(*it, limits, bytes) == 0)
+        };
+        let is_sound = |it: &ReplicaMember| {
+            survey.healthy.contains(&it.disk) && (!may_fit || has_room(it.disk))
+        };
+        survey.paths.0.is_empty() && members.iter().all(is_sound)
     }
 
-    /// The replicas that the volume wants, its minimum, and whether it may start with fewer.
-    fn counts(&self, context: &NodeContext, catalogue: &Catalogue) -> (u8, u8, bool) {
-        let create = &self.create;
-        let wanted =
-            create.replicas.unwrap_or_else(|| default_replicas::wanted(context, catalogue));
-        let least = create.min_replicas.unwrap_or(1);
-        // Invalid counts go to the catalogue unchanged, which refuses them.
-        let may_degrade = create.allow_degraded
-            && (1..=wanted).contains(&least)
-            && usize::from(wanted) <= holdfast_meta::MEMBERS_MAX;
-        (wanted, least, may_degrade)
-    }
-
-    /// The disks on which the trash must give way, and the plan for when it has. It returns `None` if
-    /// no purge would help, and fails if the volume would be refused for another reason.
-    pub(super) async fn opening(
-        &self,
-        context: &NodeContext,
-    ) -> Result<Option<(Opening, Plan)>, ErrorBody> {
-        let (wanted, least, may_degrade) = self.counts(context, &context.cluster.catalogue());
-        let fewest = if may_degrade || self.create.replicas.is_none() { least } else { wanted };
-        let wanted = Wanted { request: self.placement(wanted), fewest };
-        let Some(opening) = room::opening(context, wanted).await else { return Ok(None) };
-        match self.rehearse(context, &opening.catalogue).await {
-            Ok(plan) if opening.covers(&context.cluster, &plan.new).await => {
-                Ok(Some((opening, plan)))
-            }
-            Err(error) if error.reason != Reason::NoPlace => Err(error),
-            _ => Ok(None),
+    fn blame_full_disks(&self, cause: Rejected) -> Refusal {
+        let is_full = |drive: &&Drive| {
+            self.catalogue.scheduling_state(drive.node) == SchedulingState::Full
+                && !drive.draining
+                && !drive.parts().any(|disk| self.is_open(disk))
+        };
+        match self.catalogue.drives().filter(is_full).count() {
+            0 => cause.into(),
+            count => Refusal::FullDisks { cause, count },
         }
-    }
-
-    /// Like [`Self::plan`], and also fails if `catalogue` would refuse the plan.
-    pub(super) async fn rehearse(
-        &self,
-        context: &NodeContext,
-        catalogue: &Catalogue,
-    ) -> Result<Plan, ErrorBody> {
-        let plan = self.plan(context, catalogue).await?;
-        let applied = catalogue.clone().apply(&Command::CreateVolume(Box::new(plan.new.clone())));
-        applied.map_err(|rejected| errors::refused(&context.cluster, rejected.into()))?;
-        Ok(plan)
-    }
-
-    /// Lets the trash give way if the volume needs that, and then plans it.
-    pub(super) async fn make_room_and_plan(
-        &self,
-        context: &NodeContext,
-    ) -> Result<Plan, ErrorBody> {
-        let catalogue = match self.opening(context).await? {
-            Some((opening, plan)) => {
-                opening
-                    .make(context, (&self.name, &self.settings), self.placement(plan.replicas))
-                    .await
-            }
-            None => context.cluster.catalogue(),
-        };
-        self.plan(context, &catalogue).await
-    }
-
-    async fn plan(&self, context: &NodeContext, catalogue: &Catalogue) -> Result<Plan, ErrorBody> {
-        let Self { create, source, stripes: count, .. } = self;
-        let (wanted, least, may_degrade) = self.counts(context, catalogue);
-        let (request, count) = (|replicas| self.placement(replicas), *count);
-        let is_schedulable = |drive: &&Drive| {
-            catalogue.scheduling_state(drive.node) == SchedulingState::Full && !drive.draining
-        };
-        let open = |disk: PartRef<'_>| {
-            placement::accepts(catalogue, disk, false)
-                && catalogue.disk_totals(disk.id).volumes < holdfast_replica::REPLICAS_PER_DISK_MAX
-        };
-        let replicas = if may_degrade {
-            let healthy = healthy_disks(&context.cluster, context.cluster.node_ids()).await;
-            let usable = |disk: PartRef<'_>| healthy.contains(&disk.id) && open(disk);
-            let fits = |count| placement::check(catalogue, request(count), &usable).is_ok();
-            default_replicas::degraded(wanted, least, catalogue.storage_nodes().count(), fits)
-        } else {
-            create.replicas.unwrap_or(default_replicas::available(catalogue).min(wanted))
-        };
-        // Level 1 cannot add replicas later, so the volume keeps the count that it starts with.
-        let cannot_grow =
-            replicas < wanted && context.cluster.meta.feature_level() < FeatureLevel::V2;
-        let wanted = if cannot_grow && create.replicas.is_none() { replicas } else { wanted };
-        if replicas < wanted {
-            errors::require_level(&context.cluster, FeatureLevel::V2).await?;
-        }
-        let request = request(replicas);
-        let near =
-            create.near.as_deref().and_then(|near| errors::node(&context.cluster, Some(near)).ok());
-        let group = provisioning::group(create.spread_group.as_deref())?;
-        let wishes = placement::Wishes { near, group: group.as_ref(), reserve: create.reserve };
-        let mut further = choose_healthy(context, catalogue, request, count, wishes, open)
-            .await
-            .map_err(|rejected| {
-                let refused = errors::refused(&context.cluster, rejected.into());
-                let full = catalogue
-                    .drives()
-                    .filter(is_schedulable)
-                    .filter(|it| !it.parts().any(open))
-                    .count();
-                match full {
-                    0 => refused,
-                    full => ErrorBody {
-                        remedy: format!(
-                            "{full} disks are too full for a new replica; see `holdfast disk list`"
-                        ),
-                        ..refused
-                    },
-                }
-            })?;
-        let members = further.remove(0);
-        let volume = VolumeId::random().with_stripes(count);
-        let (size_bytes, history) = (create.size_bytes, HistoryId::random());
-        let logical_block_bytes = create.logical_block_bytes;
-        let logical_block_bytes =
-            logical_block_bytes.unwrap_or(crate::VolumeConfig::LOGICAL_BLOCK_BYTES_DEFAULT);
-        let has_default_minimum =
-            create.min_replicas.is_none() && catalogue.defaults_to_two_copies();
-        let least = match has_default_minimum {
-            true => holdfast_meta::default_minimum(wanted, replicas.into()),
-            false => least,
-        };
-        // Cap a valid minimum at the initial count. Pass an invalid one on for the catalogue to reject.
-        let min_replicas = if least <= wanted { least.min(replicas) } else { least };
-        // Lower the minimum if the cluster is too small to meet it, because writes would block.
-        let least = if may_degrade { min_replicas } else { least };
-        let is_atomic = source.inflow().is_some()
-            || volume.is_striped()
-            || replicas < wanted && context.cluster.meta.feature_level() >= FeatureLevel::V3;
-        let wrapped_key = match create.encrypted {
-            true => volume_keys::generate(&context.security, volume).await.map(Some),
-            false => Ok(None),
-        };
-        let wrapped_key = wrapped_key
-            .map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))?;
-        let counts = if is_atomic { (wanted, least) } else { (replicas, min_replicas) };
-        let new = NewVolume {
-            id: volume,
-            name: self.name.clone(),
-            size_bytes,
-            logical_block_bytes,
-            history,
-            members,
-            replicas: counts.0,
-            min_replicas: counts.1,
-        };
-        let mut settings = self.settings.clone();
-        settings.extend(has_default_minimum.then_some(InitialSetting::DefaultMinimum));
-        settings.extend(qos::initial(create.qos));
-        let new = Creation {
-            volume: new,
-            further,
-            rules: self.rules.clone(),
-            wrapped_key,
-            degraded: is_atomic,
-            source: source.clone(),
-            settings,
-        };
-        Ok(Plan { new, replicas, wanted: (wanted, least) })
     }
 }

@@ -1,13 +1,13 @@
 //! The settings that are stored with a volume's backups.
 
 use super::{Backups, Stamp};
-use crate::{clock::now_ms, controllers::schedules};
-use holdfast_api::types::{StoredSchedule, VolumeQos, VolumeSettings, ZoneRule};
+use crate::{clock::now_ms, cluster::volume_settings::to_stored, controllers::schedules};
+use holdfast_api::types::{StoredSchedule, StoredSettings};
 use holdfast_backup::{Repository, Result, Root};
 use holdfast_meta::{
-    Catalogue, LifecyclePhase, RECOVERED_LABEL, ScheduleAction, TargetName, Volume, ZonePolicy,
+    Catalogue, LifecyclePhase, RECOVERED_LABEL, ScheduleAction, TargetName, Volume,
 };
-use holdfast_types::{Qos, VolumeId};
+use holdfast_types::VolumeId;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,9 +19,9 @@ use std::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// This label is not stored, because it changes with every pod and means nothing after a restore.
 const PODS_LABEL: &str = "kubernetes-pods";
-/// The stored name of [`VolumeSettings::protection_keep_s`].
+/// The stored name of [`StoredSettings::protection_keep_s`].
 const PROTECTION: &str = "protection_keep_s";
-/// The stored name of [`VolumeSettings::former_names_ms`].
+/// The stored name of [`StoredSettings::former_names_ms`].
 const FORMER_NAMES: &str = "former_names_ms";
 /// The label of a volume that is bound to a Kubernetes claim.
 const CLAIM_LABEL: &str = "kubernetes-claim";
@@ -308,53 +308,28 @@ fn stored_schedules(
 /// What a restore from `target` needs to recreate `volume`.
 fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
     let protection = volume.backups.protection.as_ref().filter(|it| it.target == *target);
-    let mut labels = volume.settings.labels.clone();
-    labels.remove(PODS_LABEL);
-    labels.remove(RECOVERED_LABEL);
-    serde_json::json!(VolumeSettings {
+    let mut stored = to_stored(&volume.settings, volume.min_replicas());
+    stored.labels.remove(PODS_LABEL);
+    stored.labels.remove(RECOVERED_LABEL);
+    serde_json::json!(StoredSettings {
         name: volume.name.to_string(),
         logical_block_bytes: volume.logical_block_bytes,
         stripes: volume.id.is_striped().then(|| volume.id.stripe_count()),
-        replicas: volume.settings.replicas,
-        min_replicas: volume.min_replicas(),
         encrypted: volume.wrapped_key.is_some(),
-        tags: volume.settings.rules.tags.iter().map(ToString::to_string).collect(),
-        zones: match volume.settings.rules.zones {
-            ZonePolicy::Soft => ZoneRule::Soft,
-            ZonePolicy::Hard => ZoneRule::Hard,
-        },
-        local: volume.settings.keep_local,
-        spread_group: volume.settings.spread_group.as_ref().map(ToString::to_string),
-        reserve: volume.settings.reserve,
         snapshot_schedules: stored_schedules(volume, ScheduleAction::Snapshot, target),
         backup_schedules: stored_schedules(volume, ScheduleAction::Backup, target),
         drill_schedules: stored_schedules(volume, ScheduleAction::Drill, target),
-        qos: Some(qos_to_api(volume)),
         protection_keep_s: protection.map(|it| it.keep_s),
         other_targets: volume
             .automatic_targets()
             .into_iter()
             .filter(|it| it != target.as_str())
             .collect(),
-        labels,
-        as_of: None,
-        former_names_ms: BTreeMap::new(),
+        ..stored
     })
 }
 
-pub(crate) fn qos_to_api(volume: &Volume) -> VolumeQos {
-    let qos = volume.settings.qos;
-    VolumeQos {
-        max_iops: Some(qos.max_iops).filter(|limit| *limit > 0),
-        max_bytes_per_s: Some(qos.max_bytes_per_s).filter(|limit| *limit > 0),
-        burst_seconds: qos.burst_seconds,
-        weight: Some(qos.weight).filter(|weight| *weight != Qos::WEIGHT_DEFAULT),
-        throttled: None,
-        cross_zone_reads: volume.settings.cross_zone_reads,
-    }
-}
-
 /// The settings in a root. They are empty if the repository has no backup.
-pub(crate) fn stored_settings(root: &Root) -> VolumeSettings {
+pub(crate) fn stored_settings(root: &Root) -> StoredSettings {
     serde_json::from_value(root.settings.clone()).unwrap_or_default()
 }

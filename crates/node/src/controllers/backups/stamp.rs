@@ -42,7 +42,7 @@ impl Stamp {
         Self::deserialize(&settings[Self::KEY]).unwrap_or_default()
     }
 
-    /// The stored name of [`holdfast_api::types::VolumeSettings::as_of`].
+    /// The stored name of [`holdfast_api::types::StoredSettings::as_of`].
     pub(super) const KEY: &str = "as_of";
 
     /// This stamp for a volume with `trash_version`, whose settings had the stamp `stored` under the

@@ -1,0 +1,83 @@
+//! Changes a volume's settings. Every route that changes one comes here (ADR 0126).
+
+pub(super) mod plan;
+
+use super::Refusal;
+use crate::{
+    api::{errors, preconditions, provisioning},
+    cluster::Cluster,
+};
+use holdfast_api::types::{ErrorBody, Expect, VolumePatch};
+use holdfast_meta::{Command, SettingsPatch, Volume};
+pub(in crate::api) use plan::Plan;
+
+/// Changes the settings that differ, and returns the plan that it has applied.
+pub(in crate::api) async fn change(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+    wanted: &VolumePatch,
+) -> Result<Plan, ErrorBody> {
+    let plan = observe_and_plan(cluster, name, expect, wanted).await?;
+    apply(cluster, &plan.after, expect, plan.patch.clone()).await?;
+    Ok(plan)
+}
+
+/// The dry run of [`change`]. It claims a new reservation on trial, because only the drives know what
+/// they can promise.
+pub(in crate::api) async fn rehearse(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+    wanted: &VolumePatch,
+) -> Result<Plan, ErrorBody> {
+    let plan = observe_and_plan(cluster, name, expect, wanted).await?;
+    if !lower(cluster, &plan.after, plan.patch.clone()).await?.is_empty() {
+        preconditions::compare(cluster, &plan.after, expect)?;
+    }
+    if plan.patch.reserve == Some(true) && !cluster.could_claim(&plan.after).await {
+        return Err(Refusal::Reservation(plan.after.name).answer(cluster));
+    }
+    Ok(plan)
+}
+
+async fn observe_and_plan(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+    wanted: &VolumePatch,
+) -> Result<Plan, ErrorBody> {
+    let volume = preconditions::volume(cluster, name, expect).await?;
+    plan::plan(&cluster.catalogue(), &volume, wanted).map_err(|refusal| refusal.answer(cluster))
+}
+
+/// Proposes `patch`, which is one log entry from feature level 9 on.
+pub(in crate::api) async fn apply(
+    cluster: &Cluster,
+    volume: &Volume,
+    expect: &Expect,
+    patch: SettingsPatch,
+) -> Result<(), ErrorBody> {
+    for command in lower(cluster, volume, patch).await? {
+        provisioning::claim_and_propose(cluster, volume, expect, command).await?;
+    }
+    Ok(())
+}
+
+/// The entries for `patch`. It fails unless the cluster accepts all of them, so that no change stops
+/// halfway for that reason.
+async fn lower(
+    cluster: &Cluster,
+    volume: &Volume,
+    patch: SettingsPatch,
+) -> Result<Vec<Command>, ErrorBody> {
+    if patch == SettingsPatch::default() {
+        return Ok(Vec::new());
+    }
+    let change = Command::ChangeSettings { volume: volume.id, patch: Box::new(patch) };
+    let commands = change.lower(cluster.meta.feature_level());
+    if let Some(level) = commands.iter().map(Command::minimum_level).max() {
+        errors::require_level(cluster, level).await?;
+    }
+    Ok(commands)
+}
