@@ -54,6 +54,7 @@ pub(crate) struct ServedVolume<'a> {
     pub(crate) data_location: String,
     /// The TCP address of the NBD server, if it has one.
     pub(crate) tcp: Option<SocketAddr>,
+    pub(crate) tls: uri::TlsPolicy,
     /// The volume's iSCSI URL, if it has one.
     pub(crate) iscsi: Option<String>,
     /// The volume's NVMe subsystem, if it is served over NVMe.
@@ -75,15 +76,18 @@ impl ServedVolume<'_> {
     fn text(&self) -> String {
         let Self { volume, size_bytes, .. } = self;
         let unix = Address::Unix(self.unix.to_owned());
-        let mut uris = vec![uri::of_export(&unix, volume)];
+        let mut uris =
+            Vec::from_iter(self.tcp.map(|it| self.tls.export(&Address::Tcp(it), volume)));
+        uris.push(self.tls.export(&unix, volume));
+        // The examples use an address that needs no certificate.
+        let plain_tcp = self.tcp.filter(|it| !self.tls.nbd_needs_tls(&it.to_string()));
         // nbd-client(8) assumes a block size of 512 unless it is given another.
         let blocks = match self.logical_block_bytes {
             512 => String::new(),
             bytes => format!(" -b {bytes}"),
         };
-        let attach = match self.tcp {
+        let attach = match plain_tcp {
             Some(address) => {
-                uris.insert(0, uri::of_export(&Address::Tcp(address), volume));
                 let (ip, port) = (address.ip(), address.port());
                 format!("nbd-client {ip} {port} /dev/nbd0 -N {volume}{blocks}")
             }
@@ -97,14 +101,14 @@ impl ServedVolume<'_> {
             self.nvme.iter().flat_map(nvme_connect).map(|line| format!("  {line}\n")).collect();
         let serving: Vec<&str> = uris.iter().chain(&self.iscsi).map(String::as_str).collect();
         // The URIs contain no quotes, so they need no escaping.
-        let uri = &uris[0];
+        let uri = self.tls.export(&plain_tcp.map_or(unix, Address::Tcp), volume);
         let further: String = self.further.iter().map(|line| format!("{line}\n")).collect();
         let build = match holdfast_node::IS_DEVELOPMENT_BUILD {
             true => "This is a development build. For benchmarks, use `cargo run --release`.\n",
             false => "",
         };
-        let console =
-            self.api.map(|api| format!("web console http://{api}/\n")).unwrap_or_default();
+        let console = self.api.map(|api| self.tls.api_listener(&Address::Tcp(api)));
+        let console = console.map(|url| format!("web console {url}/\n")).unwrap_or_default();
         format!(
             "\
 volume {volume} ({size}) {verb} {location}
@@ -159,6 +163,7 @@ mod tests {
             created: true,
             data_location: "in ./holdfast-data".to_owned(),
             tcp: Some("127.0.0.1:10809".parse().unwrap()),
+            tls: uri::TlsPolicy::default(),
             iscsi: None,
             nvme: None,
             unix: Path::new("./holdfast-data/nbd.sock"),
@@ -181,6 +186,11 @@ mod tests {
         );
         assert_eq!(both.lines().last(), text.lines().last());
         assert!(both.contains("-T iqn.x:demo -p 127.0.0.1:3260 --login\n\n"), "{both}");
+        let tls = uri::TlsPolicy { is_secure: true, nbd_plain: false };
+        let secure = ServedVolume { tls, tcp: "10.0.0.1:7".parse().ok(), ..served.clone() }.text();
+        for words in ["at  nbds://10.0.0.1:7/demo", "nbdinfo 'nbd+unix", "-unix", "console https"] {
+            assert!(secure.contains(words), "{secure}");
+        }
         let without_tcp = ServedVolume { tcp: None, ..served.clone() }.text();
         assert!(without_tcp.contains("nbd-client -unix ./holdfast-data/nbd.sock"), "{without_tcp}");
         assert!(!without_tcp.contains("nbd://") && !without_tcp.contains(" -b "), "{without_tcp}");

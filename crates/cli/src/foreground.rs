@@ -19,7 +19,7 @@ use holdfast_io::{
 use holdfast_meta::{LevelPolicy, MANUAL_LEVEL_TAG, Tag};
 use holdfast_node::{
     Config, DiskConfig, IscsiConfig, NvmeConfig, PlacementConfig, Ready, ScrubConfig,
-    SecurityConfig, StoreConfig, TimingConfig, VolumeConfig, WalLayout, uri,
+    SecurityConfig, StoreConfig, TimingConfig, VolumeConfig, WalLayout,
 };
 use holdfast_types::text::printable;
 use std::{
@@ -313,6 +313,7 @@ fn announce_volume(ready: &Ready) {
         created: volume.created,
         data_location: format!("in {}; disk I/O: {}", ready.data_dir.display(), ready.backend),
         tcp,
+        tls: ready.tls,
         iscsi: volume.iscsi.clone(),
         nvme: volume.nvme.clone(),
         unix,
@@ -327,12 +328,9 @@ fn announce_volume(ready: &Ready) {
 
 fn announce_node(ready: &Ready) {
     let mut words = vec![format!("ready node {} {}", ready.name, ready.node)];
-    let uris = |scheme: &str, addresses: &[Address]| -> Vec<String> {
-        addresses.iter().map(|address| uri::of_listener(scheme, address)).collect()
-    };
     words.extend(ready.peer.iter().map(|peer| format!("peer://{peer}")));
-    words.extend(uris("nbd", &ready.nbd));
-    words.extend(uris("http", &ready.api));
+    words.extend(ready.nbd.iter().map(|it| ready.tls.nbd_listener(it)));
+    words.extend(ready.api.iter().map(|it| ready.tls.api_listener(it)));
     banner::print_soon("ready line", words.join(" ") + "\n");
 }
 

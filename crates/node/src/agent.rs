@@ -41,12 +41,14 @@ pub async fn run_restricted(config: Config, on_ready: fn(&Ready)) -> Result<(), 
     let name = config.name.clone().map_or_else(host_name, Ok)?;
     let data_dir = config.data_dir.clone();
     let uplink = Arc::new(Uplink::new(config, name, identity));
-    let listener = uri::of_listener("nbd", clients.local_addr());
+    // A restricted node listens only on Unix sockets.
+    let tls = uri::TlsPolicy::default();
+    let listener = tls.nbd_listener(clients.local_addr());
     let service = Arc::new(LocalApi { uplink: uplink.clone(), listener });
     let announce = async {
         let (node, name) = uplink.accepted().await.map_err(NodeError::Security)?;
         let (nbd, api, backend) = (vec![nbd], vec![api], String::new());
-        on_ready(&Ready { data_dir, node, name, nbd, api, peer: None, backend, volume: None });
+        on_ready(&Ready { data_dir, node, name, nbd, api, tls, peer: None, backend, volume: None });
         pending::<Result<(), NodeError>>().await
     };
     tokio::select! {

@@ -61,14 +61,15 @@ use holdfast_api::{
         WrappingKeys,
     },
 };
+use holdfast_io::net::Address;
 use tokio::sync::watch;
 use view::ClusterView;
 
 /// Serves the management API on this node.
 pub(crate) struct ApiService {
     context: NodeContext,
-    /// Where NBD clients connect, as URIs without a volume's name.
-    listeners: Vec<String>,
+    /// Where NBD clients connect.
+    listeners: Vec<Address>,
     registered: watch::Receiver<bool>,
     readiness: readiness::Readiness,
     seeds: watch::Sender<Vec<String>>,
@@ -79,7 +80,7 @@ pub(crate) struct ApiService {
 impl ApiService {
     pub(crate) fn new(
         context: NodeContext,
-        listeners: Vec<String>,
+        listeners: Vec<Address>,
         registered: watch::Receiver<bool>,
         seeds: watch::Sender<Vec<String>>,
     ) -> Self {
@@ -163,7 +164,7 @@ impl ClusterApi for ApiService {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 node: self.context.cluster.me.id.to_string(),
                 name: self.context.cluster.me.name.clone(),
-                listeners: self.listeners.clone(),
+                listeners: self.listeners.iter().map(|it| view.tls.nbd_listener(it)).collect(),
                 cluster: view.cluster(),
                 feature_level: self.context.cluster.meta.cluster().map(|_| level),
                 conditions: Some(view.conditions.listed()),

@@ -24,6 +24,7 @@ mod snapshot_changes;
 mod snapshot_queries;
 mod start;
 mod states;
+mod totals;
 mod unsettled;
 pub(crate) mod volume_settings;
 pub(crate) mod work;
@@ -36,8 +37,12 @@ pub(crate) use reports::{SCOPE_VOLUMES_MAX, Scope};
 pub(crate) use snapshot_queries::SnapshotCallError;
 pub(crate) use start::Stage;
 pub(crate) use states::{Fitness, NodeStates};
+pub(crate) use totals::SummedStatus;
 
-use crate::peer::{PeerHandler, PeerPool};
+use crate::{
+    peer::{PeerHandler, PeerPool},
+    uri::TlsPolicy,
+};
 use events::EventLog;
 use holdfast_engine::runtime::ShardHandle;
 use holdfast_meta::{
@@ -80,6 +85,8 @@ pub(crate) struct Cluster {
     pub(crate) room_requests: Arc<parking_lot::Mutex<RoomRequests>>,
     pub(crate) unsettled_snapshots: Arc<unsettled::UnsettledSnapshots>,
     pub(crate) restricted_processes: Arc<restricted_processes::RestrictedProcesses>,
+    /// Whether this node serves NBD without TLS in a secure cluster.
+    nbd_plain: bool,
     links: PeerPool,
     /// Answers the queries that this node sends to itself. The handler holds a clone of this
     /// struct, so a strong reference would keep the metadata store open after a shutdown.
@@ -93,6 +100,7 @@ impl Cluster {
         shard: ShardHandle,
         links: PeerPool,
         events: EventLog,
+        nbd_plain: bool,
     ) -> Self {
         Self {
             leadership: runner::Leadership::follow(&meta, me.id),
@@ -111,9 +119,21 @@ impl Cluster {
             room_requests: Arc::default(),
             unsettled_snapshots: Arc::default(),
             restricted_processes: Arc::default(),
+            nbd_plain,
             links,
             local: Arc::default(),
         }
+    }
+
+    /// Where clients need TLS. The other nodes are assumed to share this node's `--nbd-plain`.
+    pub(crate) fn tls_policy(&self) -> TlsPolicy {
+        let is_secure = self.catalogue().trust_store().is_secure();
+        TlsPolicy { is_secure, nbd_plain: self.nbd_plain }
+    }
+
+    /// The URI of an export on `node`, if that node serves NBD over TCP.
+    pub(crate) fn nbd_uri(&self, node: NodeId, export: &str) -> Option<String> {
+        self.tls_policy().advertised_export(&self.catalogue().node(node)?.nbd, export)
     }
 
     /// Routes this node's queries to itself to `handler`, for as long as the caller keeps it.

@@ -124,13 +124,11 @@ impl Diagnostics {
             | DiagnosticsQuery::PathFaults
             | DiagnosticsQuery::LongWaits => unreachable!("the node's state answers {query:?}"),
             DiagnosticsQuery::Throttled(volume) => {
-                let engine = cluster
-                    .shard
-                    .status_of(volume.stripes().collect())
-                    .await?
-                    .summed()
-                    .volumes
-                    .pop();
+                let engine = crate::cluster::SummedStatus::of(
+                    cluster.shard.status_of(volume.stripes().collect()).await?,
+                )
+                .volumes
+                .pop();
                 let time =
                     engine.map(|it| ThrottledSample::between(Default::default(), it.counters));
                 DiagnosticsResponse::Throttled(time)

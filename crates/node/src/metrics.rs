@@ -18,13 +18,15 @@ mod volumes;
 pub(crate) use cluster::{Survey, SurveyedVolume};
 
 use crate::{
+    cluster::SummedStatus,
     context::NodeContext,
+    frontends::shard_exports,
     storage::{
         disks::DiskInventory,
         space::{self, SpaceReport},
     },
 };
-use holdfast_engine::runtime::{ShardGone, SummedStatus};
+use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{Catalogue, FillLimits, MetaStatus};
 use holdfast_types::{DriveId, NodeId, VolumeId};
 use idle::IdleTracker;
@@ -84,8 +86,9 @@ impl Metrics {
         context: &NodeContext,
         detail: Detail,
     ) -> Result<String, ShardGone> {
-        let (shard, catalogue) =
-            (context.cluster.shard.status().await?.summed(), context.cluster.catalogue());
+        let shards = &context.cluster.shard;
+        let status = shard_exports::with_connections(shards, shards.status().await?).await?;
+        let (shard, catalogue) = (SummedStatus::of(status), context.cluster.catalogue());
         let idle = self.track_idle(&shard, &catalogue);
         let sources = MetricSources {
             me: context.cluster.me.id,

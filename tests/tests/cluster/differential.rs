@@ -34,3 +34,10 @@ fn stripes_and_parts_change_no_answer_event_or_metric() {
     assert_eq!(divided.show_at(0, "disk list")[0]["shards"], 3);
     run_script("layouts.py", &[(&plain, 1), (&divided, 3)]);
 }
+
+#[test]
+fn stripes_and_parts_change_no_figure_of_a_volume_with_clients() {
+    let plain = Cluster::formed(setup(1));
+    let divided = Cluster::formed(Setup { first_address: 8, ..setup(4) });
+    run_script("totals.py", &[(&plain, 1), (&divided, 4)]);
+}

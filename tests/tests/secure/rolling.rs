@@ -105,6 +105,11 @@ fn an_insecure_cluster_warns_and_a_secured_one_sends_no_plaintext() {
     assert_eq!(rig.run_json("status")["security"]["warnings"], json!([]));
     assert_eq!(visible_on_wire(&rig, "made-in-secret"), [false; 2]);
     expect_failure(plain_nbd(), "TLS");
+    let nbds = format!("nbds://{}", rig.at(0, NBD_PORT));
+    for line in ["volume show demo", "volume show demo -o json", "status"] {
+        let shown = rig.run_ok(line);
+        assert!(shown.contains(&nbds) && !shown.contains("nbd://"), "{shown}");
+    }
     expect_success(run(rig
         .network()
         .command(1, "nbdinfo")
@@ -114,4 +119,5 @@ fn an_insecure_cluster_warns_and_a_secured_one_sends_no_plaintext() {
     rig.start_with(0, &["--nbd-plain".into()]).unwrap();
     soon("plain NBD that was asked for", || plain_nbd().code == 0);
     assert_contains(&rig.run_ok("status"), &warning(NBD_PORT));
+    assert_contains(&rig.run_ok("status"), &nbds.replace("nbds", "nbd"));
 }

@@ -172,7 +172,14 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
             let iscsi = attached.iscsi.as_ref().map(|url| format!("\n           and {url}"));
             let nvme = attached.nvme.iter().flat_map(crate::banner::nvme_connect);
             let nvme: String = nvme.map(|line| format!("\n           {line}")).collect();
-            format!("on {}{uri}{read_only}{}{nvme}", attached.node, iscsi.unwrap_or_default())
+            let credentials = match uri.contains("nbds://") {
+                true => {
+                    "\n           clients need a certificate for NBD (holdfast client create), or a secret for iSCSI or NVMe"
+                }
+                false => "",
+            };
+            let iscsi = iscsi.unwrap_or_default();
+            format!("on {}{uri}{read_only}{iscsi}{nvme}{credentials}", attached.node)
         }
     };
     let (size, block) = (size::show(volume.size_bytes), volume.logical_block_bytes);

@@ -33,7 +33,8 @@ pub(super) async fn run(args: &QuickStartArgs, ports: Ports) -> Result<(), Failu
         nodes.attach(&volume.name).await?;
     }
     let volume = nodes.served(&volume.name).await?;
-    announce(args, ports, &volume, created);
+    let is_secure = nodes.any().await.status().await.is_ok_and(|it| it.security.secure);
+    announce(args, ports, &volume, created, is_secure);
     Ok(())
 }
 
@@ -167,7 +168,13 @@ fn check_geometry(args: &QuickStartArgs, held: VolumeStatus) -> Result<VolumeSta
     .into())
 }
 
-fn announce(args: &QuickStartArgs, ports: Ports, volume: &VolumeStatus, created: bool) {
+fn announce(
+    args: &QuickStartArgs,
+    ports: Ports,
+    volume: &VolumeStatus,
+    created: bool,
+    is_secure: bool,
+) {
     let dir = &args.dir.data_dir;
     let attached = volume.attached.as_ref().map(|attached| attached.node.as_str());
     // The volume may be attached to a node that joined later, whose addresses are not known here.
@@ -197,6 +204,7 @@ fn announce(args: &QuickStartArgs, ports: Ports, volume: &VolumeStatus, created:
             on.join(", "),
             node_name(index)
         ),
+        tls: holdfast_node::uri::TlsPolicy { is_secure, nbd_plain: false },
         tcp: Some(ports.reach(ports.nbd(index))),
         iscsi: volume.attached.as_ref().and_then(|attached| attached.iscsi.clone()),
         nvme: volume.attached.as_ref().and_then(|attached| attached.nvme.clone()),

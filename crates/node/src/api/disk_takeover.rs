@@ -3,7 +3,7 @@
 use super::errors;
 use crate::{
     DiskConfig,
-    cluster::{Cluster, PROPOSE_MAX, name_of},
+    cluster::{Cluster, PROPOSE_MAX, SummedStatus, name_of},
     context::NodeContext,
     controllers::registration::disk_claim,
 };
@@ -79,7 +79,7 @@ async fn readmit(cluster: &Cluster, disk: DiskSpec) -> Result<(), ErrorBody> {
     let status = cluster.shard.status().await.map_err(|error| {
         ErrorBody::new(ErrorCode::Internal, error.to_string(), "restart the node")
     })?;
-    let open = status.summed().disks.into_iter().find(|it| it.disk == disk.id.drive());
+    let open = SummedStatus::of(status).disks.into_iter().find(|it| it.disk == disk.id.drive());
     if open.is_some_and(|it| disk_claim(cluster, &cluster.catalogue(), &it) == DiskClaim::Removed) {
         let registered = cluster.propose(Command::PutDisk(disk)).await;
         registered.map_err(|error| errors::refused(cluster, error))?;

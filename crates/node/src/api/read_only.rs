@@ -67,9 +67,9 @@ pub(super) async fn attach(
     // The node must apply the change before a client connects. If this query fails, Raft delivers
     // the change later.
     let _ = cluster.query(node, PeerQuery::CatchUp, PROPOSE_MAX).await;
+    let at = cluster.nbd_uri(node, volume.name.as_str());
+    let at = at.map(|uri| format!(" at {uri}")).unwrap_or_default();
     let (name, holder, node) = (&volume.name, name_of(cluster, holder), name_of(cluster, node));
-    let nbd = catalogue.node_by_name(&node).map(|it| &it.nbd).filter(|nbd| !nbd.is_empty());
-    let at = nbd.map(|nbd| format!(" at nbd://{nbd}/{name}")).unwrap_or_default();
     Ok(ReadOnlyOutcome::Served(Some(format!(
         "volume {name} stays attached to {holder}, and {node} serves it read-only{at}; \
          `{detach_from}` ends that without disconnecting the other clients",

@@ -30,6 +30,16 @@ fn may_be_rebuilding(replica: &ReplicaStatus) -> bool {
     matches!(replica.state, ReplicaState::CatchingUp | ReplicaState::Slow | ReplicaState::Idle)
 }
 
+/// The progress of a volume's stripes, which are rebuilt on one node at the same time.
+pub(super) fn sum(stripes: impl Iterator<Item = RebuildReport>) -> Option<FillStatus> {
+    to_api(stripes.reduce(|sum, more| RebuildReport {
+        work_done: sum.work_done + more.work_done,
+        work_total: sum.work_total + more.work_total,
+        bytes: sum.bytes + more.bytes,
+        elapsed_ms: sum.elapsed_ms.max(more.elapsed_ms),
+    })?)
+}
+
 /// Returns `None` if the replica needs only log records, which takes just a moment.
 pub(super) fn to_api(fill: RebuildReport) -> Option<FillStatus> {
     let RebuildReport { work_done: passed, work_total: of, bytes, elapsed_ms: for_ms } = fill;
@@ -54,7 +64,9 @@ mod tests {
             RebuildReport { work_done: 250, work_total: 1000, bytes: 64 << 20, elapsed_ms: 2000 };
         let (copied_bytes, bytes_per_s) = (64 << 20, 32 << 20);
         let expected = FillStatus { percent: 25, copied_bytes, bytes_per_s, left_s: Some(6) };
-        assert_eq!(to_api(fill), Some(expected));
+        assert_eq!(to_api(fill), Some(expected.clone()));
+        let both = FillStatus { copied_bytes: 128 << 20, bytes_per_s: 64 << 20, ..expected };
+        assert_eq!(sum([fill, fill].into_iter()), Some(both));
         let begun = RebuildReport { work_done: 0, work_total: 1000, bytes: 0, elapsed_ms: 0 };
         assert_eq!(to_api(begun), Some(FillStatus::default()));
         assert_eq!(to_api(RebuildReport { work_total: 0, ..begun }), None);

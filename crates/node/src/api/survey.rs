@@ -152,7 +152,10 @@ impl ApiService {
         loop {
             sleep(IDLE_INTERVAL).await;
             if let Ok(shard) = self.context.cluster.shard.status().await {
-                self.metrics.track_idle(&shard.summed(), &self.context.cluster.catalogue());
+                self.metrics.track_idle(
+                    &crate::cluster::SummedStatus::of(shard),
+                    &self.context.cluster.catalogue(),
+                );
             }
         }
     }

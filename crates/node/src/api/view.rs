@@ -64,6 +64,7 @@ pub(super) struct ClusterView {
     presence: BTreeMap<NodeId, Presence>,
     /// Where nodes listen for iSCSI initiators.
     portals: Arc<Portals>,
+    pub(super) tls: uri::TlsPolicy,
 }
 
 impl ClusterView {
@@ -393,8 +394,7 @@ impl ClusterView {
     }
 
     fn uri(&self, volume: &Volume, node: NodeId) -> Option<String> {
-        let node = self.catalogue.node(node).filter(|node| !node.nbd.is_empty())?;
-        Some(format!("nbd://{}/{}", node.nbd, volume.name))
+        self.tls.advertised_export(&self.catalogue.node(node)?.nbd, volume.name.as_str())
     }
 
     fn state(&self, stripe: StripeRef<'_>, engine: Option<&EngineReport>) -> VolumeState {

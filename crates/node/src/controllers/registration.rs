@@ -117,7 +117,11 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
             catalogue.drive(*it).is_none() && !it.parts().all(is_open) && !is_identified(*it)
         })
         .collect();
-    for disk in status.summed().disks.iter().filter(|it| !partial.contains(&it.disk)) {
+    for disk in crate::cluster::SummedStatus::of(status)
+        .disks
+        .iter()
+        .filter(|it| !partial.contains(&it.disk))
+    {
         all &= register_disk(cluster, &catalogue, disks, disk).await;
     }
     Ok(all)

@@ -31,7 +31,7 @@ impl Diagnostics {
 
     pub(crate) async fn vitals(&self, cluster: &Cluster) -> Result<Vitals, ShardGone> {
         let unusable_files = self.unusable_files().await;
-        let status = cluster.shard.status_of(Vec::new()).await?.summed();
+        let status = crate::cluster::SummedStatus::of(cluster.shard.status_of(Vec::new()).await?);
         let catch_ups = cluster.shard.gather(Shard::catch_ups).await?;
         let busy = status.disks.iter().filter(|disk| {
             (disk.in_flight > 0 || self.disks.is_check_overdue(disk.disk)) && disk.failure.is_none()

@@ -3,7 +3,7 @@
 
 use super::sampler::{Reading, micros};
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, SummedStatus},
     peer::{
         CpuTime, DiskWork, MapCacheSample, MemberTrace, PeerQuery, ProbeReport, ThrottledSample,
         VolumeTrace,
@@ -76,9 +76,9 @@ pub(super) async fn run(
 
 /// Counts the hits and misses of each disk's map cache during one window.
 pub(super) async fn map_caches(cluster: &Cluster) -> Result<Vec<MapCacheSample>, ShardGone> {
-    let first = cluster.shard.status_of(Vec::new()).await?.summed().disks;
+    let first = SummedStatus::of(cluster.shard.status_of(Vec::new()).await?).disks;
     sleep(WINDOW).await;
-    let last = cluster.shard.status_of(Vec::new()).await?.summed().disks;
+    let last = SummedStatus::of(cluster.shard.status_of(Vec::new()).await?).disks;
     let samples = last.iter().filter_map(|status| {
         let (disk, now) = (status.disk, status.map_cache);
         let before = first.iter().find(|it| it.disk == disk)?.map_cache;

@@ -2,7 +2,8 @@
 
 use super::Diagnostics;
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, SummedStatus},
+    frontends::shard_exports,
     peer::{
         CpuTime, DiskSample, DiskWork, IoSample, LoadSample, RebuildReport, RebuildSample,
         ShardSample, VolumeSample,
@@ -30,7 +31,7 @@ pub(super) struct Reading {
     pub(super) at: Instant,
     /// For each shard, its usage and the time that it took to answer.
     pub(super) shards: Vec<(ShardUsage, Duration)>,
-    pub(super) status: holdfast_engine::runtime::SummedStatus,
+    pub(super) status: SummedStatus,
     /// The shards with an engine or a replica of the volumes.
     pub(super) involved: Vec<usize>,
 }
@@ -53,11 +54,13 @@ impl Reading {
         // A shard's delay excludes the wait for slower shards.
         let back = at.elapsed();
         let shards = shards.into_iter().map(|(usage, at)| (usage, at - asked + back)).collect();
-        let status = ShardStatus::from_iter(statuses);
+        let status =
+            shard_exports::with_connections(&cluster.shard, ShardStatus::from_iter(statuses))
+                .await?;
         let holders =
             status.disks.iter().filter(|disk| !disk.replicas.is_empty()).map(|disk| disk.shard);
         let involved = holders.chain(status.volumes.iter().map(|volume| volume.shard)).collect();
-        let reading = Self { at, shards, status: status.summed(), involved };
+        let reading = Self { at, shards, status: SummedStatus::of(status), involved };
         Ok((reading, lists.into_iter().flatten().collect()))
     }
 
@@ -109,7 +112,6 @@ impl Diagnostics {
         let spaces = space::of_drives(&cluster.shard).await?;
         let disk = |disk: &DiskStatus<DriveId>| {
             let space = spaces.iter().find(|space| space.disk == disk.disk);
-            let log_used = disk.log.size_bytes.saturating_sub(disk.log.free_bytes);
             DiskSample {
                 disk: disk.disk,
                 shard: disk.shard as u16,
@@ -117,7 +119,7 @@ impl Diagnostics {
                 work: start.work_until(disk),
                 in_flight: disk.in_flight as u64,
                 space: space.map(|space| (space.used_bytes, space.free_bytes)),
-                log_percent: (log_used * 100 / disk.log.size_bytes.max(1)) as u8,
+                log_percent: end.status.fullest_log_percent[&disk.disk],
                 trend: self.usage.trend(disk.disk),
             }
         };

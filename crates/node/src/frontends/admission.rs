@@ -289,8 +289,8 @@ impl Admission {
             Some(volume @ Volume { attached: Some(attached), .. }) => {
                 let now = catalogue.attachment_no(volume.id);
                 let node = name_of(&self.control.cluster, attached.node);
-                let at = catalogue.node(attached.node).filter(|node| !node.nbd.is_empty());
-                let at = at.map(|at| format!(", at nbd://{}/{name}", at.nbd)).unwrap_or_default();
+                let at = self.control.cluster.nbd_uri(attached.node, name.as_str());
+                let at = at.map(|uri| format!(", at {uri}")).unwrap_or_default();
                 format!("the volume is attached to node {node} by attachment {now}{at}")
             }
         };
@@ -413,11 +413,8 @@ impl Exports for Admission {
             );
         }
         let node = name_of(&self.control.cluster, attached.node);
-        match catalogue.node(attached.node).filter(|node| !node.nbd.is_empty()) {
-            Some(at) => {
-                let nbd = &at.nbd;
-                format!("volume {name} is served by node {node}: connect to nbd://{nbd}/{name}")
-            }
+        match self.control.cluster.nbd_uri(attached.node, volume.name.as_str()) {
+            Some(uri) => format!("volume {name} is served by node {node}: connect to {uri}"),
             None => format!("volume {name} is served by node {node}, on its unix socket"),
         }
     }

@@ -6,7 +6,7 @@
 
 use crate::frontends::io_timeout::IoTimeoutDevice;
 use holdfast_block::{BlockDevice, SharedWriters};
-use holdfast_engine::runtime::{ShardGone, ShardHandle};
+use holdfast_engine::runtime::{ShardGone, ShardHandle, ShardStatus};
 use holdfast_frontend::{
     iscsi::{Sessions, TargetContext},
     nbd::{Connections, MemoryPool},
@@ -82,6 +82,37 @@ pub(crate) fn all_connections() -> Vec<Connections> {
         nodes.chain([served.clients.clone()]).collect::<Vec<_>>()
     };
     SHARD_EXPORTS.with_borrow(|all| all.volumes.values().flat_map(of).collect())
+}
+
+/// Gives each stripe in `status` the connections of its whole volume, with one for each relay. An
+/// engine knows only those that have sent a request to its stripe.
+pub(crate) async fn with_connections(
+    shards: &ShardHandle,
+    mut status: ShardStatus,
+) -> Result<ShardStatus, ShardGone> {
+    let volumes = status.volumes.iter().map(|it| it.volume.volume());
+    let striped: BTreeSet<VolumeId> = volumes.filter(|it| it.is_striped()).collect();
+    if striped.is_empty() {
+        return Ok(status);
+    }
+    let count = |all: &ShardExports, volume: &VolumeId| {
+        let served = all.volumes.get(volume)?;
+        let relays = served.nodes.iter().filter(|((_, it), _)| *it == volume.first_stripe());
+        Some((*volume, served.clients.len() + relays.map(|(_, it)| it.len()).sum::<usize>()))
+    };
+    let on_shard = move |_| async move {
+        SHARD_EXPORTS
+            .with_borrow(|all| Vec::from_iter(striped.iter().filter_map(|it| count(all, it))))
+    };
+    let mut totals = BTreeMap::<VolumeId, usize>::new();
+    for (volume, connections) in shards.each(on_shard).await?.into_iter().flatten() {
+        *totals.entry(volume).or_default() += connections;
+    }
+    for stripe in &mut status.volumes {
+        // Backups and restores have sessions without a connection.
+        stripe.sessions = stripe.sessions.max(*totals.get(&stripe.volume.volume()).unwrap_or(&0));
+    }
+    Ok(status)
 }
 
 /// Creates an empty connection registry that uses the shard's memory budget.

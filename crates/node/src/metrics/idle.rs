@@ -1,7 +1,8 @@
 //! Decides which engines are idle, so that the default page can omit most of their series.
 
 use super::volumes::is_serving;
-use holdfast_engine::runtime::{MemberState, MemberStatus, SummedStatus, VolumeStatus};
+use crate::cluster::SummedStatus;
+use holdfast_engine::runtime::{MemberState, MemberStatus, VolumeStatus};
 use holdfast_meta::Catalogue;
 use holdfast_types::VolumeId;
 use std::{

@@ -157,15 +157,19 @@ impl MetricSources {
             let mut family = page.family(metric, MetricKind::Gauge, help);
             for (volume, engine) in self.detailed_engines() {
                 // One series per node: while a replica moves between disks, that of the voter. Among
-                // stripes, it is that of the one that is furthest behind.
-                let mut members: Vec<_> = engine.members.iter().collect();
+                // stripes, it is that of the one that is furthest behind, with the queues of all.
+                let mut members = engine.members.clone();
                 members.sort_by_key(|copy| {
                     let is_good =
                         engine.volume.is_striped() && copy.state == MemberState::Streaming;
                     (copy.node, is_good, !copy.voter, Reverse(copy.lag))
                 });
-                members.dedup_by_key(|copy| copy.node);
-                for copy in members {
+                members.dedup_by(|other, kept| {
+                    let is_same_node = other.node == kept.node;
+                    kept.queued_bytes += if is_same_node { other.queued_bytes } else { 0 };
+                    is_same_node
+                });
+                for copy in &members {
                     let labels = [("volume", &*volume), ("replica_node", &*self.node(copy.node))];
                     value(copy).into_iter().for_each(|value| family.add(&labels, value));
                 }

@@ -224,6 +224,8 @@ pub(super) async fn report(
             (shard, volumes)
         }
     };
+    let shard =
+        crate::frontends::shard_exports::with_connections(&context.cluster.shard, shard).await?;
     let disks = shard.disks.iter().map(|disk| local_disk(context, disk)).collect();
     let replicas = shard.disks.iter().flat_map(local_replicas).collect();
     let engines = shard.volumes.iter().map(|volume| local_engine(context, volume)).collect();

@@ -42,7 +42,6 @@ use crate::{
         disks::{self, DiskInventory},
         known_disks::{self, KnownDisks},
     },
-    uri,
 };
 use holdfast_engine::runtime::SetProposal;
 use holdfast_io::net::Address;
@@ -243,7 +242,8 @@ impl RunningNode {
         }
         quick_start::check(&meta.catalogue().borrow(), config.volume.as_ref())?;
 
-        let cluster = Cluster::new(me, meta, shard, links.clone(), events);
+        let cluster =
+            Cluster::new(me, meta, shard, links.clone(), events, config.security.nbd_plain);
         cluster.check_disks_at_start(&status).await.map_err(|_| NodeError::shard_gone())?;
         let Listeners { nbd, api, peer, iscsi, nvme } = listeners;
         let exposure =
@@ -335,7 +335,7 @@ impl RunningNode {
         let registered = watch::Sender::new(false);
         let service = Arc::new(ApiService::new(
             context.clone(),
-            addresses.nbd.iter().map(|address| uri::of_listener("nbd", address)).collect(),
+            addresses.nbd.clone(),
             registered.subscribe(),
             seeds.clone(),
         ));
@@ -430,6 +430,7 @@ impl RunningNode {
             name: me.name.clone(),
             nbd: self.addresses.nbd.clone(),
             api: self.addresses.api.clone(),
+            tls: self.context.cluster.tls_policy(),
             peer: self.addresses.peer.clone(),
             backend: shard.disks.first().map(|disk| disk.backend.clone()).unwrap_or_default(),
             volume,

@@ -36,6 +36,8 @@ pub struct Ready {
     pub nbd: Vec<Address>,
     /// Where the management API is served: the unix socket, then TCP if it is on.
     pub api: Vec<Address>,
+    /// Which of those addresses need TLS.
+    pub tls: crate::uri::TlsPolicy,
     /// The listen address for peers, unless the node is standalone.
     pub peer: Option<Address>,
     /// A description of the disk I/O backend.

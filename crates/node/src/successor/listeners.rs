@@ -71,7 +71,9 @@ fn dropped(
         }
     }
     let is_kept = |socket: &str| match &config.nbd_socket {
-        Some(path) => socket == uri::of_listener("nbd", &Address::Unix(path.clone())),
+        Some(path) => {
+            socket == uri::TlsPolicy::default().nbd_listener(&Address::Unix(path.clone()))
+        }
         // The predecessor may know the data directory by another path.
         None => config.data_dir.join("nbd.sock").exists(),
     };

@@ -92,9 +92,11 @@ impl Fio {
 
     /// Each connection gets its own part of the volume. Without a runtime, the job makes one pass.
     fn arguments(&self, job: &Job, runtime_s: Option<u32>, socket: Option<&Path>) -> Vec<String> {
+        // The benchmark has no client certificate.
+        let (plain, export) = (uri::TlsPolicy::default(), self.source.export());
         let uri = match socket {
-            Some(socket) => uri::of_export(&Address::Unix(socket.into()), &self.source.export()),
-            None => format!("nbd://{}/{}", self.source.address, self.source.export()),
+            Some(socket) => plain.export(&Address::Unix(socket.into()), &export),
+            None => plain.advertised_export(&self.source.address, &export).unwrap_or_default(),
         };
         let Job { name, pattern, request, depth } = job;
         let all = u64::from(self.connections);

@@ -163,11 +163,12 @@ impl ClusterLoad {
         let volume = catalogue.volume(id)?;
         let nodes: BTreeSet<NodeId> = volume.copies().map(|replica| replica.node).collect();
         let rebuilds = nodes.into_iter().filter_map(|node| {
-            let rebuild = self.sample(node)?.rebuilds.iter().find(|it| it.volume.volume() == id)?;
+            let stripes = self.sample(node)?.rebuilds.iter().filter(|it| it.volume.volume() == id);
+            let rebuild = stripes.clone().next()?;
             Some(RebuildActivity {
                 node: name_of(&context.cluster, node),
                 source: rebuild.source.map(|source| name_of(&context.cluster, source)),
-                progress: rebuild_progress::to_api(rebuild.progress)?,
+                progress: rebuild_progress::sum(stripes.map(|it| it.progress))?,
             })
         });
         Some(VolumeActivity {

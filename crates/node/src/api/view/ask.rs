@@ -57,6 +57,7 @@ impl ClusterView {
             unopened: context.disks.unopened(),
             fill_limits: context.rules.fill_limits,
             portals: context.portals.clone(),
+            tls: cluster.tls_policy(),
             trash_bytes: BTreeMap::new(),
             presence: BTreeMap::new(),
             evidence: Evidence::default(),
