@@ -189,8 +189,10 @@ impl Cluster {
 
 /// The name of a node, or its id if the catalogue does not know it.
 pub(crate) fn name_of(cluster: &Cluster, node: NodeId) -> String {
-    match cluster.catalogue().node(node) {
-        Some(node) => node.name.clone(),
-        None => node.to_string(),
-    }
+    name_in(&cluster.catalogue(), node)
+}
+
+/// Like [`name_of`], in one version of the catalogue.
+pub(crate) fn name_in(catalogue: &Catalogue, node: NodeId) -> String {
+    catalogue.node(node).map_or_else(|| node.to_string(), |it| it.name.clone())
 }

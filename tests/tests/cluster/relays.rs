@@ -117,3 +117,12 @@ fn a_read_only_attach_never_interrupts_the_writer() {
         write_block(&admitted(cluster, 1, VOLUME).await, 0, 5).await.unwrap();
     });
 }
+
+#[test]
+fn a_move_to_a_frozen_node_is_refused_and_leaves_no_request() {
+    let cluster = demo_cluster(Setup::three());
+    cluster.freeze(2).unwrap();
+    cluster.ask(0, "volume move demo node3").exits(1, "node node3 does not answer");
+    let volume = cluster.show_at(0, "volume show demo");
+    assert!(volume["moves_to"].is_null() && attached_to("node1")(&volume), "{volume}");
+}

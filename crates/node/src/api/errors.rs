@@ -184,10 +184,17 @@ pub(super) fn attached(node: &str) -> ErrorBody {
 
 /// Looks up a volume by name in the local catalogue.
 pub(super) fn volume(cluster: &Cluster, name: &str) -> Result<Volume, ErrorBody> {
+    volume_in(&cluster.catalogue(), name)
+}
+
+pub(super) fn volume_in(
+    catalogue: &holdfast_meta::Catalogue,
+    name: &str,
+) -> Result<Volume, ErrorBody> {
     if VolumeName::parse_with_snapshot(name).is_none() {
         parse::<VolumeName>(name)?;
     }
-    cluster.catalogue().find_volume(name).cloned().ok_or_else(|| no_volume(name))
+    catalogue.find_volume(name).cloned().ok_or_else(|| no_volume(name))
 }
 
 /// Parses a name from a request.

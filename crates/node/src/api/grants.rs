@@ -188,19 +188,6 @@ pub(super) async fn create_client(
     })
 }
 
-/// Revokes the tokens of the restricted node with this name, and returns whether it had any.
-pub(super) async fn revoke_restricted(
-    context: &NodeContext,
-    node: &str,
-) -> Result<bool, ErrorBody> {
-    let mut tokens = list(&context.cluster, GrantKind::Token);
-    tokens.retain(|it| it.node.as_deref() == Some(node));
-    for token in &tokens {
-        change(context, SecurityChange::Revoke(token.name.clone())).await?;
-    }
-    Ok(!tokens.is_empty())
-}
-
 pub(super) async fn revoke(
     context: &NodeContext,
     kind: GrantKind,

@@ -1,22 +1,18 @@
 //! Moves engines between nodes while clients stay connected, and starts and ends relays.
 
-use super::{errors, preconditions, read_only, restricted::DOWN_AFTER_MS};
-use crate::cluster::{Cluster, REPORT_MAX, Scope, name_of};
-use crate::peer::Topic;
-use holdfast_api::types::{ErrorBody, ErrorCode, Expect, MoveVolume, Reason, RelayVolume};
+mod observe;
+mod plan;
+
+use super::{errors, preconditions, read_only};
+use crate::cluster::{Cluster, runner::Retry};
+use holdfast_api::types::{ErrorBody, Expect, MoveVolume, RelayVolume};
 use holdfast_meta::{Command, Volume};
 use holdfast_types::NodeId;
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
-/// How long a takeover waits for its node, which may be restarting.
-const RESTART_MAX: Duration = Duration::from_secs(10);
 /// The timeout for an engine move. The old node must first complete its in-flight requests, and
 /// retries a failed handover with a backoff that starts at two seconds.
 const MOVE_MAX: Duration = Duration::from_secs(20);
-const VOLUME_STAYS: &str = "the volume stays where it is; see `holdfast status`";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Moves a volume's engine to another node, and waits until it serves there.
@@ -29,95 +25,24 @@ pub(super) async fn move_engine(
     let volume = preconditions::volume(cluster, name, expect).await?;
     let to = errors::node(cluster, Some(&wanted.node))?;
     errors::check_key(cluster, to, &volume).await?;
-    require_quorum(cluster, &volume, to).await?;
-    if !volume.relays.is_empty() && volume.attached.is_some_and(|it| it.node != to) {
-        let change = format!("the move of volume {}, which it relays", volume.name);
-        Box::pin(require_working_stores(cluster, volume.relays.iter().copied().collect(), change))
-            .await?;
-    }
+    observe::check(cluster, &volume, plan::needs_of_move(&cluster.catalogue(), &volume, to))
+        .await?;
     let command = Command::MoveEngine { volume: volume.id, to };
     preconditions::propose(cluster, &volume, expect, command).await?;
-    let began = Instant::now();
-    loop {
-        // Both facts come from one version, because the handover changes them together.
-        let catalogue = cluster.catalogue();
-        let attached = catalogue.volume(volume.id).and_then(|now| now.attached);
-        let has_arrived = attached.is_some_and(|attached| attached.node == to);
-        if has_arrived
-            && let Ok(report) = cluster.volume_report(to, volume.id).await
-            && report.engine(volume.id.first_stripe()).is_some_and(|engine| engine.serving)
+    let mut retry = Retry::every(POLL_INTERVAL).within(MOVE_MAX);
+    while retry.next().await {
+        if plan::has_arrived(&cluster.catalogue(), volume.id, to)?
+            && observe::serves(cluster, to, &volume).await
         {
             return Ok(());
         }
-        let is_moving = catalogue.moves_to(volume.id) == Some(to);
-        if !has_arrived && !is_moving {
-            let message = match catalogue.moves_to(volume.id).or(attached.map(|it| it.node)) {
-                Some(other) => format!(
-                    "a later request or a failover has chosen node {} for the engine instead of {}",
-                    name_of(cluster, other),
-                    wanted.node
-                ),
-                None => "the volume was detached meanwhile".to_owned(),
-            };
-            let overtaken = ErrorBody::new(ErrorCode::Conflict, message, "see `holdfast events`");
-            return Err(overtaken.because(Reason::Overtaken));
-        }
-        if began.elapsed() >= MOVE_MAX {
-            let at = attached.map_or_else(String::new, |at| name_of(cluster, at.node));
-            let message = match has_arrived {
-                true => format!("the engine of {name} is on {at} but is not serving yet"),
-                false => format!("the engine of {name} is still on {at}"),
-            };
-            let remedy = "the engine moves once both nodes are reachable and its in-flight requests have \
-                 completed; see `holdfast events`";
-            let ends: Vec<NodeId> = vec![to, attached.map_or(to, |at| at.node)];
-            let remedy = match cluster.lagging_among(ends).await.pop_first() {
-                Some(node) => format!(
-                    "the metadata store of {} hangs or lags; see `holdfast explain`",
-                    name_of(cluster, node)
-                ),
-                None => remedy.to_owned(),
-            };
-            return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// A relay finds its engine, and an engine admits a relay, through their own catalogues. A change that
-/// one of `nodes` cannot apply would therefore strand clients.
-async fn require_working_stores(
-    cluster: &Cluster,
-    nodes: Vec<NodeId>,
-    change: String,
-) -> Result<(), ErrorBody> {
-    let states = cluster.states(&Scope::disks(nodes.clone()), &[Topic::Faults]).await;
-    let unfit = nodes.into_iter().find_map(|it| Some((name_of(cluster, it), states.unfit(it)?)));
-    let Some((node, fault)) = unfit else { return Ok(()) };
-    let message = format!(
-        "node {node} would not learn of {change}, because its metadata store hangs or is full \
-         ({fault})"
-    );
-    Err(ErrorBody::new(
-        ErrorCode::Unavailable,
-        message,
-        "repair its data directory; see `holdfast status`",
-    ))
-}
-
-async fn require_quorum(cluster: &Cluster, volume: &Volume, to: NodeId) -> Result<(), ErrorBody> {
-    if !cluster.move_loses_quorum(volume.id, to).await {
-        return Ok(());
+    let delay = Box::pin(observe::delay(cluster, &volume, to)).await;
+    let (withdrawal, refusal) = plan::after_timeout(&cluster.catalogue(), &volume, to, &delay);
+    if let Some(command) = withdrawal {
+        cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
     }
-    let hosts: BTreeSet<_> = volume.voters().map(|it| name_of(cluster, it.node)).collect();
-    let message = format!(
-        "node {} cannot reach a majority of the replicas of {}, which are on {}",
-        name_of(cluster, to),
-        volume.name,
-        Vec::from_iter(hosts).join(", ")
-    );
-    let remedy = "repair the network, or choose another node; see `holdfast status`";
-    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy))
+    Err(refusal.into())
 }
 
 /// Refuses to take a volume from an engine that serves it for a node that could not. Any node may
@@ -127,51 +52,11 @@ pub(super) async fn check_takeover(
     volume: &Volume,
     (user, engine): (NodeId, NodeId),
 ) -> Result<(), ErrorBody> {
-    let Some(from) = volume.attached.map(|it| it.node) else { return Ok(()) };
-    let checks = async {
-        if user != engine && !volume.restricted_users.contains(&user) {
-            require_present(cluster, user).await?;
-        }
-        if from != engine {
-            require_answer(cluster, engine).await?;
-            require_quorum(cluster, volume, engine).await?;
-        }
-        let change = format!("the attachment of volume {}", volume.name);
-        Box::pin(require_working_stores(cluster, vec![engine], change)).await
-    };
-    let Err(refusal) = Box::pin(checks).await else { return Ok(()) };
-    let scope = volume
-        .stripes()
-        .fold(Scope::default(), |scope, it| scope.with_stripe(&cluster.catalogue(), it));
-    let is_served = cluster.reports(&scope).await.get(&from).is_some_and(|report| {
-        volume.stripes().all(|it| report.engine(it.id).is_some_and(|it| it.serving))
-    });
-    if is_served { Err(refusal) } else { Ok(()) }
-}
-
-/// Nobody can query a restricted node, so the leader says when it has last heard from it.
-async fn require_present(cluster: &Cluster, restricted: NodeId) -> Result<(), ErrorBody> {
-    let deadline = super::volumes::PollDeadline::of(RESTART_MAX);
-    let is_down = |it: &holdfast_meta::Presence| it.silent_ms >= DOWN_AFTER_MS;
-    while cluster.meta.presence(REPORT_MAX).await.get(&restricted).is_some_and(is_down) {
-        if !deadline.wait_for_next_poll().await {
-            let node = name_of(cluster, restricted);
-            let message = format!("node {node} is down, or cannot reach the cluster");
-            return Err(ErrorBody::new(ErrorCode::Unavailable, message, VOLUME_STAYS));
-        }
+    let needs = plan::needs_of_takeover(volume, user, engine);
+    match Box::pin(observe::check(cluster, volume, needs)).await {
+        Err(refusal) if observe::is_served(cluster, volume).await => Err(refusal.into()),
+        _ => Ok(()),
     }
-    Ok(())
-}
-
-async fn require_answer(cluster: &Cluster, engine: NodeId) -> Result<(), ErrorBody> {
-    let deadline = super::volumes::PollDeadline::of(RESTART_MAX);
-    while let Err(cause) = cluster.summary(engine).await {
-        if !deadline.wait_for_next_poll().await {
-            let message = format!("node {} does not answer: {cause}", name_of(cluster, engine));
-            return Err(ErrorBody::new(ErrorCode::Unavailable, message, VOLUME_STAYS));
-        }
-    }
-    Ok(())
 }
 
 /// Refuses a further node for an attached volume if it or the engine's node would not admit its clients.
@@ -180,14 +65,8 @@ pub(super) async fn check_new_user(
     volume: &Volume,
     node: NodeId,
 ) -> Result<(), ErrorBody> {
-    let is_known =
-        volume.serving_nodes().any(|it| it == node) || volume.restricted_users.contains(&node);
-    let Some(engine) = volume.attached.map(|it| it.node).filter(|_| !is_known) else {
-        return Ok(());
-    };
-    let change = format!("a further node for volume {}", volume.name);
-    let nodes = [engine, node].into_iter().filter(|it| !cluster.catalogue().is_restricted(*it));
-    Box::pin(require_working_stores(cluster, nodes.collect(), change)).await
+    let needs = plan::needs_of_new_user(&cluster.catalogue(), volume, node);
+    Ok(Box::pin(observe::check(cluster, volume, needs)).await?)
 }
 
 /// Starts or ends a relay. Returns a notice if there was none to end.

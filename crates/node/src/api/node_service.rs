@@ -109,7 +109,7 @@ impl DiskApi for ApiService {
 
     fn add_disk(&self, add: AddDisk) -> ServiceFuture<'_, DiskStatus> {
         Box::pin(async move {
-            let id = nodes::add_disk(&self.context, add).await?.to_string();
+            let id = super::disks::add(&self.context, add).await?.to_string();
             let disks = ClusterView::without_volumes(&self.context).await.disks();
             disks.into_iter().find(|disk| disk.id == id).ok_or_else(|| {
                 let message = "the disk is open, but is not registered with the cluster yet";
@@ -119,7 +119,7 @@ impl DiskApi for ApiService {
     }
 
     fn remove_disk(&self, disk: String) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { nodes::remove_disk(&self.context, &disk).await })
+        Box::pin(async move { super::disks::remove(&self.context, &disk).await })
     }
 
     fn cancel_disk_drain(&self, disk: String) -> ServiceFuture<'_, DiskStatus> {

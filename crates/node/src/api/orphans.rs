@@ -1,39 +1,30 @@
 //! Lists and adopts orphans: volumes that have replicas on disk but are missing from the catalogue.
 //! Either the catalogue has lost their creation, or a restored disk their deletion.
 
+mod plan;
+
 use super::errors;
 use crate::{
     clock::now_ms,
-    cluster::{PROPOSE_MAX, name_of},
+    cluster::name_of,
     context::NodeContext,
     peer::{OrphanReplica, PeerQuery, PeerResponse},
 };
-use holdfast_api::types::{ErrorBody, ErrorCode, StrayVolume};
-use holdfast_meta::{Command, Incarnation, LifecyclePhase, Rejected, ReplicaMember as Copy};
-use holdfast_types::{BLOCK_BYTES, Epoch, NodeId, VolumeId};
-use std::{collections::BTreeMap, collections::BTreeSet, time::Duration};
-use tokio::task::JoinSet;
+use holdfast_api::types::{ErrorBody, StrayVolume};
+use holdfast_types::{BLOCK_BYTES, NodeId, VolumeId};
+use plan::{OrphansByVolume, Refusal};
+use std::{collections::BTreeSet, time::Duration};
 
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The orphaned replicas of each volume, with their nodes.
-type OrphansByVolume = BTreeMap<VolumeId, Vec<(NodeId, OrphanReplica)>>;
-
 /// Collects the orphaned replicas of all reachable nodes.
 async fn collect(context: &NodeContext) -> OrphansByVolume {
-    let mut asked = JoinSet::new();
-    let nodes: Vec<NodeId> =
-        context.cluster.catalogue().storage_nodes().map(|node| node.id).collect();
-    for node in nodes {
-        let context = context.clone();
-        asked.spawn(async move {
-            (node, context.cluster.query(node, PeerQuery::Orphans, QUERY_TIMEOUT).await)
-        });
-    }
+    let nodes = context.cluster.catalogue().storage_nodes().map(|node| node.id).collect();
     let mut found = OrphansByVolume::new();
-    while let Some(answered) = asked.join_next().await {
+    for (node, answer) in context.cluster.query_each(nodes, PeerQuery::Orphans, QUERY_TIMEOUT).await
+    {
         // Earlier releases do not support this query.
-        if let Ok((node, Ok(PeerResponse::Orphans(orphans)))) = answered {
+        if let Ok(PeerResponse::Orphans(orphans)) = answer {
             for orphan in orphans {
                 found.entry(orphan.label.volume.volume()).or_default().push((node, orphan));
             }
@@ -71,64 +62,19 @@ pub(super) async fn list(context: &NodeContext) -> Vec<StrayVolume> {
 
 /// Adopts an orphan by its id, or by its name if that is unique. Returns the adopted volume's name.
 pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, ErrorBody> {
-    let no =
-        |code, message: String| Err(ErrorBody::new(code, message, "see `holdfast volume adopt`"));
-    // The floor exceeds the epochs that the replicas have seen, and dates the volume's settings.
-    let floor = Epoch::new(match context.cluster.last_gap() {
-        Incarnation::FIRST => now_ms().saturating_mul(1000),
-        gap => gap.0,
-    });
+    let cluster = &context.cluster;
     // The barrier keeps a volume that was just adopted from still appearing as an orphan.
-    let barrier = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
-    barrier.map_err(|error| errors::refused(&context.cluster, error))?;
-    let is_requested = |(id, orphans): &(VolumeId, Vec<(NodeId, OrphanReplica)>)| {
-        let replica_labels =
-            || orphans.iter().filter_map(|(_, orphan)| orphan.label.replica_label.as_ref());
-        id.to_string() == which
-            || replica_labels().any(|replica_label| replica_label.name.as_str() == which)
-    };
-    let mut found = collect(context).await.into_iter().filter(is_requested);
-    let (id, orphans) = match (found.next(), found.next()) {
-        (Some(only), None) => only,
-        (None, _) if context.cluster.last_gap() == Incarnation::FIRST => {
-            let message = format!("there is nothing to adopt: no disk has such a volume: {which}");
-            return no(ErrorCode::Conflict, message);
-        }
-        (None, _) => return no(ErrorCode::NotFound, format!("no disk has such a volume: {which}")),
-        (Some(_), Some(_)) => {
-            return no(
-                ErrorCode::Conflict,
-                format!("several volumes were named {which}: specify one by its id"),
-            );
-        }
-    };
-    // The catalogue refuses this too, but release 0.7 would adopt a stripe that is already gone.
-    if context.cluster.catalogue().volume(id).is_some_and(|it| it.phase == LifecyclePhase::Deleting)
-    {
-        return Err(errors::refused(&context.cluster, Rejected::Deleting(id).into()));
+    errors::catch_up(cluster).await?;
+    let orphans = collect(context).await;
+    let plan = plan::adoption(&cluster.catalogue(), orphans, which, (cluster.last_gap(), now_ms()));
+    let (id, commands) = plan.map_err(|it| it.into_error(cluster))?;
+    for command in commands {
+        cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
     }
-    // The first stripe goes first, because only its record lets an operator see and delete the others.
-    for stripe in id.stripes() {
-        let own = orphans.iter().find(|(_, orphan)| orphan.label.volume == stripe);
-        let (node, OrphanReplica { disk, label }) = own.unwrap_or(&orphans[0]);
-        let member = Copy { replica: label.replica, node: *node, disk: *disk, ready: true };
-        let (report, member) = match own {
-            Some(_) => (label.clone(), member),
-            None => label.placeholder(stripe, member),
-        };
-        let command = Command::Adopt { report: Box::new(report), member, floor };
-        context
-            .cluster
-            .propose(command)
-            .await
-            .map_err(|error| errors::refused(&context.cluster, error))?;
-    }
-    errors::catch_up(&context.cluster).await?;
-    let Some(volume) = context.cluster.volume(id) else {
-        return no(ErrorCode::NotFound, format!("volume {which} was deleted meanwhile"));
-    };
-    context
-        .cluster
+    errors::catch_up(cluster).await?;
+    let deleted = || Refusal::Deleted(which.to_owned()).into_error(cluster);
+    let volume = cluster.volume(id).ok_or_else(deleted)?;
+    cluster
         .events
         .record(format!("volume {}: adopted from the replicas found on disks", volume.name));
     Ok(volume.shown_name())

@@ -1,19 +1,23 @@
 //! Read-only attachment of a volume that is already attached. It never disconnects the volume's clients.
 
 use super::{
-    attach::served,
+    attach::{
+        POLL_INTERVAL,
+        plan::{self, ReadOnly},
+        refusal::Refusal,
+        served,
+    },
     errors,
     moves::{move_engine, set_relay},
     preconditions,
-    volumes::PollDeadline,
 };
 use crate::{
-    cluster::{Cluster, PROPOSE_MAX, name_of},
+    cluster::{Cluster, PROPOSE_MAX, name_of, runner::Retry},
     peer::PeerQuery,
 };
-use holdfast_api::types::{ErrorBody, ErrorCode, Expect, MoveVolume, Reason};
-use holdfast_meta::{Access, Command, Precondition, Volume};
-use holdfast_types::{AttachmentNo, NodeId, advice};
+use holdfast_api::types::{ErrorBody, Expect, MoveVolume};
+use holdfast_meta::Volume;
+use holdfast_types::{NodeId, advice};
 use std::time::Duration;
 
 /// Grace period for clients that have just disconnected, which their node may not have noticed yet.
@@ -34,36 +38,28 @@ pub(super) async fn attach(
     expect: &Expect,
     node: NodeId,
 ) -> Result<ReadOnlyOutcome, ErrorBody> {
-    let catalogue = cluster.catalogue();
-    let users = catalogue.users(volume);
-    let (Some(attached), Some(&holder)) = (volume.attached, users.keys().next()) else {
-        return Ok(ReadOnlyOutcome::Unused);
-    };
-    let holds = users.contains_key(&node);
-    if holds && attached.read_only && !catalogue.is_shared(volume.id) {
-        return served(cluster, volume, node, true).await.map(|()| ReadOnlyOutcome::Served(None));
-    }
-    preconditions::compare(cluster, volume, expect)?;
-    let serving = Vec::from_iter(volume.serving_nodes());
-    if holds {
-        refuse_clients(cluster, volume, &serving).await?;
-        return Ok(ReadOnlyOutcome::Unused);
-    }
-    if catalogue.is_restricted(node) {
-        let message = "a restricted node cannot read a volume that another node holds";
-        return Err(ErrorBody::new(
-            ErrorCode::Conflict,
-            message,
-            "attach a snapshot or a clone to it",
-        ));
-    }
-    if !volume.readers.contains(&node) {
-        if serving.contains(&node) && !attached.read_only {
-            refuse_clients(cluster, volume, &[node]).await?;
+    let (holder, command) = match plan::read_only(&cluster.catalogue(), volume, node)? {
+        ReadOnly::Held => {
+            return served(cluster, volume, node, true)
+                .await
+                .map(|()| ReadOnlyOutcome::Served(None));
         }
-        begin(cluster, volume, node, catalogue.attachment_no(volume.id)).await?;
+        ReadOnly::Replace { idle } => {
+            return require_idle(cluster, volume, expect, idle)
+                .await
+                .map(|()| ReadOnlyOutcome::Unused);
+        }
+        ReadOnly::Join { holder, idle, command } => {
+            require_idle(cluster, volume, expect, idle).await?;
+            (holder, command)
+        }
+    };
+    if let Some(command) = command {
+        let answer = cluster.summary(node).await;
+        answer.map_err(|cause| Refusal::ReaderSilent { node: name_of(cluster, node), cause })?;
+        cluster.propose(*command).await.map_err(|error| errors::refused(cluster, error))?;
     }
-    served(cluster, volume, holder, attached.read_only).await?;
+    served(cluster, volume, holder, volume.attached.is_some_and(|it| it.read_only)).await?;
     // The node must apply the change before a client connects. If this query fails, Raft delivers
     // the change later.
     let _ = cluster.query(node, PeerQuery::CatchUp, PROPOSE_MAX).await;
@@ -78,70 +74,30 @@ pub(super) async fn attach(
     ))))
 }
 
-/// Refuses to make nodes read-only while clients are connected to them.
-async fn refuse_clients(
+/// Checks the preconditions, and that no client is connected to `nodes`.
+async fn require_idle(
     cluster: &Cluster,
     volume: &Volume,
-    nodes: &[NodeId],
+    expect: &Expect,
+    nodes: Vec<NodeId>,
 ) -> Result<(), ErrorBody> {
-    let deadline = PollDeadline::of(DISCONNECT_MAX);
-    for &node in nodes {
-        while !cluster.usage(node, volume.id).await.clients.is_empty() {
-            if !deadline.wait_for_next_poll().await {
-                let (name, node) = (&volume.name, name_of(cluster, node));
-                let message = format!(
-                    "volume {name} has clients on node {node}, and attaching it read-only would \
-                     disconnect them or fail their writes"
-                );
-                let remedy = "attach it read-only on another node (--node), or stop them first";
-                return Err(
-                    ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InUse)
-                );
-            }
-        }
+    preconditions::compare(cluster, volume, expect)?;
+    for node in nodes {
+        let is_idle =
+            || async move { cluster.usage(node, volume.id).await.clients.is_empty().then_some(()) };
+        let idle = Retry::every(POLL_INTERVAL).within(DISCONNECT_MAX).until(is_idle).await;
+        idle.ok_or_else(|| Refusal::HasClients {
+            volume: volume.name.clone(),
+            node: name_of(cluster, node),
+        })?;
     }
     Ok(())
-}
-
-/// Adds a reader, provided that `attachment` is still current.
-async fn begin(
-    cluster: &Cluster,
-    volume: &Volume,
-    node: NodeId,
-    attachment: AttachmentNo,
-) -> Result<(), ErrorBody> {
-    let (name, node_name) = (&volume.name, name_of(cluster, node));
-    if attachment == AttachmentNo::ZERO {
-        let message =
-            format!("volume {name} was attached by release 0.1, which does not support readers");
-        let remedy = "attach it again on its present node first";
-        return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
-    }
-    let down = |error| format!("node {node_name} does not answer: {error}");
-    let report = cluster.summary(node).await;
-    report.map_err(|error| ErrorBody::new(ErrorCode::Unavailable, down(error), "start it"))?;
-    let attach = Command::Attach { volume: volume.id, node, access: Access::Reader };
-    let command = attach.only_if(volume.id, Precondition::attachment(attachment));
-    cluster.propose(command).await.map(drop).map_err(|error| errors::refused(cluster, error))
 }
 
 /// Ends a node's read-only access. If the engine has failed over to that node, this first moves it
 /// back to a node that holds the attachment.
 pub(super) async fn end(cluster: &Cluster, volume: &Volume, node: NodeId) -> Result<(), ErrorBody> {
-    let catalogue = cluster.catalogue();
-    let has_engine = volume.attached.is_some_and(|attached| attached.node == node)
-        || catalogue.moves_to(volume.id) == Some(node);
-    if let Some(holder) = catalogue.engine_refuge(volume, node).filter(|_| has_engine) {
-        if catalogue.node(holder).is_none() {
-            let name = &volume.name;
-            let message = format!(
-                "the engine of {name} cannot return to the node that the volume was attached to, \
-                 because that node was removed"
-            );
-            let detach = advice::detach(name, &volume.shown_id(), &volume.current_attachment());
-            let remedy = format!("run `{detach}`, which disconnects all clients");
-            return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InUse));
-        }
+    if let Some(holder) = plan::refuge(&cluster.catalogue(), volume, node)? {
         let home = MoveVolume { node: holder.to_string() };
         move_engine(cluster, volume.name.as_str(), &Expect::default(), home).await?;
     }

@@ -1,204 +1,50 @@
 //! Last-resort recovery: reports a volume's surviving replicas, and recovers it from one of them.
+//!
+//! A recovery has three stages. Each observes the replicas, asks [`plan`] for its commands, and
+//! proposes them:
+//!
+//! 1. If the volume has two histories and still serves the chosen one, its engine is stopped.
+//! 2. Each stripe that needs a recovery gets a source replica.
+//! 3. Those stripes, one by one, start a new history from their sources.
 
 mod histories;
+mod observe;
+mod plan;
+mod refusal;
+mod report;
 mod selection;
-mod serving;
 mod survey;
 
-use super::{
-    data_loss::{self, LossVerdict, SurvivingReplica},
-    errors, preconditions, snapshots,
-};
+use super::{errors, preconditions, snapshots};
 use crate::{
-    cluster::{Cluster, PROPOSE_MAX, name_of},
+    cluster::{Cluster, runner::Retry},
     context::NodeContext,
-    peer::{PeerQuery, PeerResponse},
 };
-use histories::Choice;
-use holdfast_api::types::{
-    ErrorBody, ErrorCode, Expect, RecoverVolume, Recovery, RemainingReplica,
+use holdfast_api::types::{ErrorBody, ErrorCode, Expect, RecoverVolume, Recovery};
+use holdfast_meta::{Command, FeatureLevel, ProposeError, Rejected, ReplicaMember, Volume};
+use holdfast_types::{HistoryId, StripeId, VolumeId, advice};
+use refusal::Refusal;
+use report::Outcome;
+use std::{
+    mem::take,
+    time::{Duration, Instant},
 };
-use holdfast_engine::scrub::DIGEST_SLOTS;
-use holdfast_meta::{Command, Doubt, ProgressChange, ProposeError, Rejected, StripeRef};
-use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo, StripeId, advice};
-use selection::{shown_stripe, survivors};
-use std::time::{Duration, Instant};
-use survey::{StripeSurvey, survey};
-use tokio::time::timeout_at;
+use survey::Facts;
 
 /// The maximum number of attempts if the volume changes between the survey and the proposal.
 const ATTEMPTS_MAX: usize = 5;
-/// The timeout for the replica to persist the new history, which takes one write.
-const BEGIN_MAX: Duration = Duration::from_secs(20);
+/// The timeout for an engine to stop, and for a replica to persist the new history.
+const APPLY_MAX: Duration = Duration::from_secs(20);
 /// How long a recovery may read a replica, which leaves time for the rest of the request.
 const CHECK_MAX: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Reports a volume's surviving replicas, and what a recovery from each would lose.
+/// The dry run: reports a volume's surviving replicas, and what a recovery from each would lose.
 pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, ErrorBody> {
-    let stripes = survey_stripes(context, name).await?;
-    let stripe = shown_stripe(&stripes);
-    let StripeSurvey { record, verdict, copies, .. } = stripe;
-    let shown = |copy: &SurvivingReplica| {
-        let found = copy.found.as_ref().ok();
-        let loss = data_loss::loss(copy, copies).filter(|_| stripe.is_lost());
-        let is_choice = loss.is_some() && stripe.has_diverged();
-        let choice = is_choice.then(|| Choice::of(&stripes, stripe, copy));
-        RemainingReplica {
-            id: copy.at.replica.to_string(),
-            node: copy.node.clone(),
-            disk: copy.at.disk.drive().to_string(),
-            voter: copy.voter,
-            unlisted: !copy.listed,
-            error: copy.found.as_ref().err().map(ToString::to_string),
-            last_epoch: found.map(|found| found.last.epoch.get()),
-            last_lsn: found.map(|found| found.last.lsn.get()),
-            commit_lsn: found.map(|found| found.commit.get()),
-            log_whole: found.map(|found| !found.damaged && copy.doubt != Some(Doubt::RolledBack)),
-            rolled_back: copy.doubt == Some(Doubt::RolledBack),
-            diverged: copy.has_diverged(),
-            loss: loss.map(|loss| match choice.as_ref().and_then(Choice::describe_mix) {
-                Some(mix) => format!("{loss}, and the volume's consistency, because {mix}"),
-                None => loss,
-            }),
-            mixed_stripes: choice.as_ref().map(Choice::mixed_stripes).unwrap_or_default(),
-        }
-    };
-    Ok(Recovery {
-        volume: name.to_owned(),
-        needed: stripe.is_lost(),
-        reason: match stripes
-            .iter()
-            .filter(|it| it.is_lost() && record.id.volume().is_striped())
-            .count()
-        {
-            0 => verdict.reason().to_owned(),
-            count => format!(
-                "a recovery is needed on {count} of its {} stripes, and these are the replicas of stripe {}: {}",
-                record.id.volume().stripe_count(),
-                record.id.place().index,
-                verdict.reason()
-            ),
-        },
-        // Neither of two histories contains the other, so only the operator can choose.
-        best: data_loss::best(copies)
-            .filter(|_| !stripe.has_diverged())
-            .map(|best| best.at.replica.to_string()),
-        replicas: copies.iter().map(shown).collect(),
-    })
-}
-
-/// Surveys all stripes of a volume, of which there is at least one.
-async fn survey_stripes(context: &NodeContext, name: &str) -> Result<Vec<StripeSurvey>, ErrorBody> {
-    let volume = errors::volume(&context.cluster, name)?;
-    let stripes = volume.stripes().collect();
-    Ok(survey(context, stripes).await)
-}
-
-/// Recovers the lost stripes from the [`survivors`] that `recover` names. If there are two
-/// histories, it recovers each diverged stripe with the history of that replica instead.
-async fn recover_stripes(
-    context: &NodeContext,
-    name: &str,
-    expect: &Expect,
-    mut recover: RecoverVolume,
-) -> Result<String, ErrorBody> {
-    errors::catch_up(&context.cluster).await?;
-    let volume = errors::volume(&context.cluster, name)?;
-    let has_stopped = Box::pin(serving::stop(context, name, expect, &mut recover)).await?;
-    // The stop has checked the preconditions, and has then changed the epoch.
-    let expect = &if has_stopped { Expect::default() } else { expect.clone() };
-    if !volume.id.is_striped() {
-        return recover_one(context, volume.id.first_stripe(), expect, &recover.from).await;
-    }
-    let stripes = survey_stripes(context, name).await?;
-    let shown = shown_stripe(&stripes);
-    let (kept, mix) = if shown.has_diverged() {
-        preconditions::check_id(&volume, expect)?;
-        preconditions::compare(&context.cluster, &volume, expect)?;
-        let choice = choose_history(&context.cluster, &stripes, &recover)?;
-        let marked = propose_all(&context.cluster, divergence_marks(&stripes)).await;
-        marked.map_err(|error| errors::refused(&context.cluster, error))?;
-        let mix = choice.describe_mix();
-        (choice.kept, mix)
-    } else {
-        (survivors(&stripes, &recover.from), None)
-    };
-    if kept.is_empty() {
-        return recover_one(context, shown.record.id, expect, &recover.from).await;
-    }
-    let are_some_left = stripes.iter().filter(|it| it.is_lost()).count() > kept.len();
-    // The first recovery changes the epoch and the attachment, so only it has the preconditions.
-    let (mut expect, mut notices) = (expect.clone(), Vec::new());
-    for (stripe, copy) in kept {
-        let (id, from) = (stripe.record.id, copy.at.replica.to_string());
-        match recover_one(context, id, &std::mem::take(&mut expect), &from).await {
-            Ok(notice) => notices.push(format!("stripe {}: {notice}", id.place().index)),
-            Err(error) if notices.is_empty() => return Err(error),
-            Err(mut error) => {
-                notices.push(format!("stripe {} failed: {}", id.place().index, error.message));
-                error.message = notices.join("; ");
-                return Err(error);
-            }
-        }
-    }
-    if let Some(mix) = mix {
-        context.cluster.events.record(format!("volume {name}: {mix}"));
-        notices.push(mix);
-    }
-    notices.push(
-        "the stripes may have lost different writes, so check the volume's file system".to_owned(),
-    );
-    notices.extend(are_some_left.then(|| {
-        format!(
-            "further stripes need a recovery, so run `{recover}` again",
-            recover = advice::recover(&name)
-        )
-    }));
-    Ok(notices.join("; "))
-}
-
-/// Returns the requested choice, unless it mixes the histories in a way that was not accepted.
-fn choose_history<'a>(
-    cluster: &Cluster,
-    stripes: &'a [StripeSurvey],
-    recover: &RecoverVolume,
-) -> Result<Choice<'a>, ErrorBody> {
-    let shown = shown_stripe(stripes);
-    let surveyed = (&shown.verdict, shown.copies.as_slice());
-    let named = choose(cluster, EngineActivity::Idle, surveyed, &recover.from)?;
-    let choice = Choice::of(stripes, shown, named);
-    let mixed = choice.mixed_stripes();
-    let is_accepted = mixed.iter().all(|it| recover.accept_mixed_stripes.contains(it));
-    if let Some(mix) = choice.describe_mix().filter(|_| !is_accepted) {
-        let message = format!("nothing was done, because with this choice {mix}");
-        let remedy = format!(
-            "a mix of histories can corrupt a file system: choose the other history, restore a \
-             backup, or add --accept-mixed-stripes {}",
-            histories::list(&mixed)
-        );
-        return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
-    }
-    // A stripe that cannot be recovered must fail the choice before any other has changed.
-    let catalogue = cluster.catalogue();
-    for (stripe, kept) in &choice.kept {
-        let steps = catalogue.recovery_steps(stripe.record.id, kept.at, HistoryId::random());
-        steps.map_err(|rejected| impossible(cluster, kept, rejected))?;
-    }
-    Ok(choice)
-}
-
-/// The commands that mark every diverged replica. The stripes are recovered one by one, and the
-/// marks keep engines from starting before the last one, even if the request is interrupted.
-fn divergence_marks(stripes: &[StripeSurvey]) -> Vec<Command> {
-    let mut marks = Vec::new();
-    for StripeSurvey { record, epoch, copies, .. } in stripes {
-        for replica in copies.iter().filter(|it| it.has_diverged()).map(|it| it.at.replica) {
-            let mark = ProgressChange::Diverged { stripe: record.id, epoch: *epoch, replica };
-            marks.push(Command::Progress(mark));
-        }
-    }
-    marks
+    let (cluster, catalogue) = (&context.cluster, context.cluster.catalogue());
+    let volume = errors::volume(cluster, name)?;
+    let stripes = observe::stripes(cluster, &catalogue, volume.stripes().collect()).await;
+    Ok(report::choices(name, &stripes))
 }
 
 /// Recovers a volume from one replica. Returns a notice that describes the possible data loss.
@@ -209,15 +55,10 @@ pub(super) async fn recover(
     context: &NodeContext,
     name: &str,
     expect: &Expect,
-    recover: RecoverVolume,
+    request: RecoverVolume,
 ) -> Result<String, ErrorBody> {
-    if !recover.accept_data_loss || recover.from.is_empty() {
-        let message = "nothing was done: recovery may lose data, and the request did not accept that or \
-             did not name a replica";
-        let remedy = "review the remaining replicas (holdfast volume recover), then set accept_data_loss and from";
-        return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
-    }
-    let mut notice = Box::pin(recover_stripes(context, name, expect, recover)).await?;
+    plan::check_consent(&request).map_err(|it| it.into_error(&context.cluster))?;
+    let mut notice = Box::pin(recover_volume(context, name, expect.clone(), request)).await?;
     snapshots::wait_for_check(context, errors::volume(&context.cluster, name)?.id).await;
     let catalogue = context.cluster.catalogue();
     let source = catalogue.find_volume(name).into_iter();
@@ -245,127 +86,140 @@ async fn recover_view(context: &NodeContext, name: &str) -> Result<(), ErrorBody
         }
         let from = best.ok_or_else(|| ErrorBody::new(ErrorCode::Conflict, reason, ""))?;
         let recover = RecoverVolume { accept_data_loss: true, from, ..RecoverVolume::default() };
-        Box::pin(recover_stripes(context, name, &Expect::default(), recover)).await?;
+        Box::pin(recover_volume(context, name, Expect::default(), recover)).await?;
     }
     Ok(())
 }
 
-async fn recover_one(
+/// Runs the three stages. The first change moves the epoch, so only that one has the preconditions.
+async fn recover_volume(
     context: &NodeContext,
-    id: StripeId,
-    expect: &Expect,
-    from: &str,
+    name: &str,
+    mut expect: Expect,
+    mut request: RecoverVolume,
 ) -> Result<String, ErrorBody> {
-    errors::require_level(&context.cluster, holdfast_meta::FeatureLevel::V2).await?;
-    let history = HistoryId::random();
-    let (mut attempts, check_until) = (0, Instant::now() + CHECK_MAX);
-    loop {
-        let barrier = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
-        barrier.map_err(|error| errors::refused(&context.cluster, error))?;
-        // The commands are rejected if the volume changes after this version of the catalogue.
-        let catalogue = context.cluster.catalogue();
-        let stripe =
-            catalogue.stripe(id).ok_or_else(|| errors::no_volume(&id.volume().to_string()))?;
-        let name = stripe.volume.shown_name();
-        preconditions::check_id(stripe.volume, expect)?;
-        preconditions::compare(&context.cluster, stripe.volume, expect)?;
-        let StripeSurvey { verdict, copies, .. } = survey(context, vec![stripe]).await.remove(0);
-        let engine = engine(&context.cluster, stripe).await;
-        let kept = choose(&context.cluster, engine, (&verdict, &copies), from)?;
-        let blocks = check_blocks(&context.cluster, stripe, kept, check_until).await;
-        // The last usable replica is better than none. A read of its bad block fails.
-        let is_other = |it: &SurvivingReplica| it.at != kept.at && it.recoverable().is_some();
-        if let Blocks::Corrupt(block) = blocks
-            && copies.iter().any(is_other)
+    let cluster = &context.cluster;
+    let refused = |refusal: Refusal| refusal.into_error(cluster);
+    errors::catch_up(cluster).await?;
+    let id = errors::volume(cluster, name)?.id;
+    errors::require_level(cluster, FeatureLevel::V2).await?;
+
+    let mut facts = current_facts(cluster, id, None, &expect).await?;
+    if let Some(stop) = plan::stop_engine(&facts, &request).map_err(refused)? {
+        stop_engine(cluster, id, stop).await?;
+        expect = Expect::default();
+        facts = current_facts(cluster, id, None, &expect).await?;
+        request.from = plan::source_after_stop(&facts, &request.from);
+    }
+
+    let plan = plan::sources(&facts, &request).map_err(refused)?;
+    propose_all(cluster, plan.marks).await.map_err(|error| errors::refused(cluster, error))?;
+    if !id.is_striped() {
+        return recover_stripe(context, id.first_stripe(), &request.from, &expect, Some(facts))
+            .await;
+    }
+
+    let mut notices = Vec::new();
+    for (stripe, replica) in plan.sources {
+        let index = stripe.place().index;
+        match recover_stripe(context, stripe, &replica.to_string(), &take(&mut expect), None).await
         {
-            let message = format!(
-                "the replica on {} had not caught up, and its block {block} fails its checksum",
-                kept.node
-            );
-            let remedy = "recover from another replica, or restore a backup";
-            return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+            Ok(notice) => notices.push(format!("stripe {index}: {notice}")),
+            Err(error) if notices.is_empty() => return Err(error),
+            Err(mut error) => {
+                error.message =
+                    format!("{}; stripe {index} failed: {}", notices.join("; "), error.message);
+                return Err(error);
+            }
         }
-        let steps = catalogue.recovery_steps(stripe.id, kept.at, history);
-        let steps = steps.map_err(|rejected| impossible(&context.cluster, kept, rejected))?;
-        attempts += 1;
-        match propose_all(&context.cluster, steps).await {
+    }
+    if let Some(mix) = &plan.mix {
+        cluster.events.record(format!("volume {name}: {mix}"));
+    }
+    notices.extend(report::about_stripes(name, plan.mix, plan.leaves_lost_stripes));
+    Ok(notices.join("; "))
+}
+
+/// Checks the preconditions against a current catalogue, and observes one stripe or all.
+async fn current_facts(
+    cluster: &Cluster,
+    id: VolumeId,
+    only: Option<StripeId>,
+    expect: &Expect,
+) -> Result<Facts, ErrorBody> {
+    errors::catch_up(cluster).await?;
+    let catalogue = cluster.catalogue();
+    let volume: &Volume = catalogue.volume(id).ok_or_else(|| errors::no_volume(&id.to_string()))?;
+    preconditions::check(cluster, volume, expect)?;
+    Ok(Box::pin(observe::facts(cluster, &catalogue, volume, only)).await)
+}
+
+async fn stop_engine(cluster: &Cluster, id: VolumeId, stop: plan::Stop) -> Result<(), ErrorBody> {
+    propose_all(cluster, stop.commands).await.map_err(|error| errors::refused(cluster, error))?;
+    let has_stopped = || async move {
+        let report = cluster.volume_report(stop.node, id).await.ok()?;
+        plan::has_stopped(&report, id).then_some(())
+    };
+    let stopped = Retry::every(POLL_INTERVAL).within(APPLY_MAX).until(has_stopped).await;
+    stopped.ok_or_else(|| Refusal::EngineNotStopped.into_error(cluster))
+}
+
+/// Starts a new history of one stripe. The first attempt uses `observed`, if there is one.
+async fn recover_stripe(
+    context: &NodeContext,
+    stripe: StripeId,
+    from: &str,
+    expect: &Expect,
+    mut observed: Option<Facts>,
+) -> Result<String, ErrorBody> {
+    let cluster = &context.cluster;
+    let refused = |refusal: Refusal| refusal.into_error(cluster);
+    let (history, check_until) = (HistoryId::random(), Instant::now() + CHECK_MAX);
+    let mut attempts_left = ATTEMPTS_MAX;
+    loop {
+        let facts = match observed.take() {
+            Some(facts) => facts,
+            None => current_facts(cluster, stripe.volume(), Some(stripe), expect).await?,
+        };
+        let survey = &facts.stripes[0];
+        let source = plan::source(&facts, survey, from).map_err(refused)?;
+        let blocks = observe::blocks(cluster, &facts, stripe, source, check_until).await;
+        let commands =
+            plan::new_history(&facts, survey, source, blocks, history).map_err(refused)?;
+        attempts_left -= 1;
+        match propose_all(cluster, commands).await {
             Ok(()) => {
-                let summary = describe(kept, &copies);
-                context.cluster.events.record_for(
-                    id,
-                    format!("volume {name}: recovered with possible data loss; {summary}"),
-                );
-                tracing::warn!(volume = %stripe.id, name, replica = %kept.at.replica, %history, "volume recovered with possible data loss; {summary}");
-                let begun = wait_for_new_history(&context.cluster, stripe, &kept.at, history).await;
-                let mut notice = summary;
-                snapshots::check_after_recovery(context, stripe.id, &kept.at).await;
-                if catalogue.snapshots_of(stripe.volume.id).next().is_some() {
-                    notice += "; snapshots that this replica does not have are lost too (see `holdfast events`)";
-                }
-                match blocks {
-                    Blocks::Intact => {}
-                    Blocks::Unchecked => {
-                        notice += "; not all of its blocks could be checked, so run `holdfast replica verify`";
-                    }
-                    Blocks::Corrupt(block) => {
-                        notice += &format!(
-                            "; its block {block} fails its checksum, and later blocks may too"
-                        );
-                    }
-                }
-                if !begun {
-                    notice += "; its node has not applied the recovery yet";
-                }
-                if let EngineActivity::Silent(node) = engine {
-                    let node = name_of(&context.cluster, node);
-                    notice += &format!(
-                        "; {node}, where it is attached, does not answer: attach it elsewhere"
-                    );
-                }
-                return Ok(notice);
+                let outcome = Outcome::of(&facts, survey, source, blocks);
+                return Ok(finish(context, &facts, stripe, (source.at, history), outcome).await);
             }
             // The epoch or the replica set has changed, so the survey may be stale and is repeated.
             Err(ProposeError::Rejected(
                 Rejected::EpochMoved { .. } | Rejected::GenerationMoved { .. },
-            )) if attempts < ATTEMPTS_MAX => {}
-            Err(error) => return Err(errors::refused(&context.cluster, error)),
+            )) if attempts_left > 0 => {}
+            Err(error) => return Err(errors::refused(cluster, error)),
         }
     }
 }
 
-/// The result of reading a replica.
-#[derive(Clone, Copy)]
-enum Blocks {
-    Intact,
-    /// The replica could not be read completely in time.
-    Unchecked,
-    /// This is the first block that fails its checksum.
-    Corrupt(u64),
-}
-
-/// Reads a replica that has left the replica set. Releases before 0.7 reset a replica without
-/// marking it as incomplete, so only its blocks can tell.
-async fn check_blocks(
-    cluster: &Cluster,
-    stripe: StripeRef<'_>,
-    kept: &SurvivingReplica,
-    until: Instant,
-) -> Blocks {
-    // A replica that was reset votes again only after it has caught up.
-    let Some(found) = kept.found.as_ref().ok().filter(|_| !kept.voter) else {
-        return Blocks::Intact;
+/// Records a committed recovery, waits for its source to persist it, and returns the notice.
+async fn finish(
+    context: &NodeContext,
+    facts: &Facts,
+    stripe: StripeId,
+    (source, history): (ReplicaMember, HistoryId),
+    outcome: Outcome,
+) -> String {
+    let (cluster, name, summary) = (&context.cluster, facts.volume.shown_name(), &outcome.summary);
+    let event = format!("volume {name}: recovered with possible data loss; {summary}");
+    cluster.events.record_for(stripe, event);
+    tracing::warn!(volume = %stripe, name, replica = %source.replica, %history, "volume recovered with possible data loss; {summary}");
+    let has_history = || async move {
+        let found = cluster.surviving_state(source.node, stripe, source.replica).await.ok()?;
+        (found.history == history).then_some(())
     };
-    let slots = stripe.volume.size_bytes.div_ceil(SLOT_BYTES as u64);
-    for from in (0..slots).step_by(DIGEST_SLOTS as usize).map(SlotNo::new) {
-        let (replica, at, count) = (kept.at.replica, found.commit, DIGEST_SLOTS);
-        let query = PeerQuery::Digest { volume: stripe.id, replica, at, from, count };
-        match timeout_at(until.into(), cluster.query(kept.at.node, query, CHECK_MAX)).await {
-            Ok(Ok(PeerResponse::Digest(_))) => {}
-            Ok(Ok(PeerResponse::Corrupt(block))) => return Blocks::Corrupt(block),
-            _ => return Blocks::Unchecked,
-        }
-    }
-    Blocks::Intact
+    let applied = Retry::every(POLL_INTERVAL).within(APPLY_MAX).until(has_history).await;
+    snapshots::check_after_recovery(context, stripe, &source).await;
+    outcome.notice(applied.is_some())
 }
 
 async fn propose_all(cluster: &Cluster, commands: Vec<Command>) -> Result<(), ProposeError> {
@@ -373,118 +227,4 @@ async fn propose_all(cluster: &Cluster, commands: Vec<Command>) -> Result<(), Pr
         cluster.propose(command).await?;
     }
     Ok(())
-}
-
-fn impossible(cluster: &Cluster, kept: &SurvivingReplica, rejected: Rejected) -> ErrorBody {
-    match rejected {
-        Rejected::Members(cause) if !kept.listed => ErrorBody::new(
-            ErrorCode::Conflict,
-            format!(
-                "the replica on {} cannot be added back to the replica set: {cause}",
-                kept.node
-            ),
-            "move its disk to a node that has no replica of the volume (holdfast disk add --take-over)",
-        ),
-        other => errors::refused(cluster, ProposeError::Rejected(other)),
-    }
-}
-
-/// Returns the replica that `from` names, if recovery is necessary and that replica is usable.
-fn choose<'a>(
-    cluster: &Cluster,
-    engine: EngineActivity,
-    (verdict, copies): (&LossVerdict, &'a [SurvivingReplica]),
-    from: &str,
-) -> Result<&'a SurvivingReplica, ErrorBody> {
-    let conflict =
-        |message: String, remedy: &str| Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
-    if let EngineActivity::Serves(node) = engine
-        && !copies.iter().any(SurvivingReplica::has_diverged)
-    {
-        let node = name_of(cluster, node);
-        return conflict(format!("the volume is served on {node}: nothing is lost"), "");
-    }
-    if let LossVerdict::Intact(reason) = verdict {
-        return conflict(
-            reason.clone(),
-            "attach it (holdfast volume attach), or see why it is not served (holdfast volume show)",
-        );
-    }
-    let kept = data_loss::named(copies, from).map_err(|cause| {
-        ErrorBody::new(ErrorCode::NotFound, cause.to_string(), "see `holdfast volume recover`")
-    })?;
-    match &kept.found {
-        Err(error) => conflict(
-            format!("the state of the replica on {} is unknown: {error}", kept.node),
-            "start its node, or recover from another replica",
-        ),
-        Ok(_) if kept.recoverable().is_none() => conflict(
-            format!(
-                "the replica on {} was being rebuilt, so its blocks are not consistent with each other",
-                kept.node
-            ),
-            "recover from another replica, or restore a backup",
-        ),
-        Ok(_) => Ok(kept),
-    }
-}
-
-/// The observed state of a volume's engine.
-#[derive(Clone, Copy)]
-enum EngineActivity {
-    /// The volume has no engine, or its engine cannot serve.
-    Idle,
-    /// The engine serves clients on this node.
-    Serves(NodeId),
-    /// The node that should run the engine does not respond.
-    Silent(NodeId),
-}
-
-async fn engine(cluster: &Cluster, stripe: StripeRef<'_>) -> EngineActivity {
-    let Some(node) = cluster.catalogue().engine_node(stripe.volume) else {
-        return EngineActivity::Idle;
-    };
-    match cluster.volume_report(node, stripe.volume.id).await {
-        Err(_) => EngineActivity::Silent(node),
-        Ok(report) => {
-            // An engine that has lost its quorum still reports `serving` while it waits.
-            let waits = report.waiting.iter().any(|(waits, _)| *waits == stripe.id);
-            let serving = report.engine(stripe.id).is_some_and(|engine| engine.serving);
-            if serving && !waits { EngineActivity::Serves(node) } else { EngineActivity::Idle }
-        }
-    }
-}
-
-fn describe(kept: &SurvivingReplica, copies: &[SurvivingReplica]) -> String {
-    let recovered_end = kept.found.as_ref().map(|found| found.recoverable).unwrap_or_default();
-    let (lsn, epoch) = (recovered_end.lsn, recovered_end.epoch);
-    let mut summary = format!(
-        "the volume continues from the replica on {}, at LSN {lsn} of epoch {epoch}",
-        kept.node
-    );
-    let better = data_loss::best(copies)
-        .filter(|best| best.has_diverged() == kept.has_diverged())
-        .filter(|best| best.found.as_ref().is_ok_and(|found| found.recoverable > recovered_end));
-    if let Some(better) = better {
-        summary += &format!(", although the replica on {} was more up to date", better.node);
-    }
-    summary
-}
-
-/// Waits until the replica has persisted the new history. Returns `false` on timeout.
-async fn wait_for_new_history(
-    cluster: &Cluster,
-    stripe: StripeRef<'_>,
-    at: &holdfast_meta::ReplicaMember,
-    history: HistoryId,
-) -> bool {
-    let began = Instant::now();
-    while began.elapsed() < BEGIN_MAX {
-        let found = cluster.surviving_state(at.node, stripe.id, at.replica).await;
-        if found.is_ok_and(|found| found.history == history) {
-            return true;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    false
 }

@@ -1,7 +1,8 @@
 //! Places the engines of restricted nodes, and carries out their authorized requests (ADR 0115).
 
 use super::{
-    errors,
+    attach, errors,
+    nodes::{self, plan::NameHolder},
     view::{ClusterView, stale_reason},
     volumes::settings,
 };
@@ -13,12 +14,12 @@ use crate::{
 };
 use holdfast_api::{
     AuditEvent,
-    types::{ChangeLabels, ErrorBody, ErrorCode, Expect, Reason, VolumePatch},
+    types::{ChangeLabels, ErrorBody, ErrorCode, Expect, VolumePatch},
 };
-use holdfast_meta::{Catalogue, Command, ComputeChange, Node, SchedulingState, Volume};
+use holdfast_meta::{Catalogue, Command, ComputeChange, Node, Volume};
 use holdfast_trust::{Fingerprint, now_s};
 use holdfast_types::NodeId;
-use std::{cmp::Reverse, collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 /// The silence after which a restricted node counts as down. It allows for the node's search for a new
 /// leader, in which each dead storage node costs it three seconds.
@@ -39,18 +40,9 @@ pub(super) async fn engine_node(
     let answers = cluster.reports(&Scope::disks(hosts.clone())).await;
     let mut nodes: Vec<NodeId> = hosts.into_iter().filter(|it| answers.contains_key(it)).collect();
     let hosts = Box::pin(cluster.engine_hosts(nodes.clone())).await;
-    nodes.sort_by_key(|&node| {
-        (
-            // A late answer must not take the engine from a node that serves.
-            hosts.fitness(&catalogue, volume.id, node) == Fitness::Unfit,
-            catalogue.scheduling_state(node) == SchedulingState::Draining,
-            volume.attached.is_none_or(|at| at.node != node),
-            Reverse(volume.voters().filter(|copy| copy.node == node).count()),
-            catalogue.stripe_engine_count(node),
-        )
-    });
-    let message = format!("no node with a replica of volume {} answers", volume.name);
-    let mut failure = ErrorBody::new(ErrorCode::Unavailable, message, "see `holdfast status`");
+    let is_unfit = |node| hosts.fitness(&catalogue, volume.id, node) == Fitness::Unfit;
+    attach::plan::rank_hosts(&catalogue, volume, &mut nodes, is_unfit);
+    let mut failure = attach::refusal::Refusal::NoHost(volume.name.clone()).into();
     for node in nodes {
         match errors::check_key(cluster, node, volume).await {
             Ok(()) => return Ok(node),
@@ -148,32 +140,20 @@ async fn check_vacant(
     let catalogue = cluster.catalogue();
     let holder = catalogue.node_by_name(name).filter(|it| it.restricted_key != Some(key));
     let Some(holder) = holder else { return Ok(()) };
-    if !holder.is_compute {
-        let message = format!("a storage node has the name {name}");
-        let remedy = "drain and remove that node, or give this machine its own name";
-        return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
-    }
-    // A compute node can be asked, so its conversion need not wait for a silence.
-    if !holder.is_restricted() {
-        if cluster.summary(holder.id).await.is_err() {
-            return Ok(());
+    let holder = if holder.is_restricted() {
+        let silent_ms =
+            cluster.meta.presence(REPORT_MAX).await.get(&holder.id).map(|it| it.silent_ms);
+        if let Some(silence) = silent_ms.filter(|it| *it < DOWN_AFTER_MS).map(Duration::from_millis)
+        {
+            cluster.restricted_processes.refuse_join(holder.id, (key, from), silence);
         }
-        let message = format!("a compute node named {name} is running");
-        let remedy = "stop it, or give this machine its own name";
-        return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
-    }
-    let presence = cluster.meta.presence(REPORT_MAX).await;
-    if let Some(silent_ms) = presence.get(&holder.id).map(|it| it.silent_ms) {
-        if silent_ms >= DOWN_AFTER_MS {
-            return Ok(());
-        }
-        let silence = Duration::from_millis(silent_ms);
-        cluster.restricted_processes.refuse_join(holder.id, (key, from), silence);
-    }
-    let message = format!("another restricted node named {name} may still be running");
-    let remedy =
-        format!("stop it and wait {} s, or give this machine its own name", DOWN_AFTER_MS / 1000);
-    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InProgress))
+        NameHolder::Restricted { silent_ms }
+    } else if holder.is_compute {
+        NameHolder::Compute { answers: cluster.summary(holder.id).await.is_ok() }
+    } else {
+        NameHolder::Storage
+    };
+    nodes::plan::check_vacant(name, holder).map_err(nodes::plan::Refusal::into_error)
 }
 
 async fn propose(cluster: &Cluster, change: ComputeChange) -> Result<(), ErrorBody> {

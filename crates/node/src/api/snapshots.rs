@@ -5,6 +5,7 @@ mod diff;
 pub(super) mod groups;
 mod lifecycle;
 mod listing;
+mod plan;
 mod preview;
 pub(super) mod status;
 pub(super) mod views;

@@ -80,6 +80,9 @@ pub(crate) struct NodeState {
     pub(crate) path_faults: Vec<PathFault>,
     pub(crate) waits: Option<ClientWaits>,
     pub(crate) portals: Option<PortalAddresses>,
+    /// Whether the node serves NBD without TLS in a secure cluster. It comes with the portals.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) nbd_plain: Option<bool>,
     /// Warnings about the listeners that accept unauthenticated connections.
     pub(crate) exposure: Vec<String>,
     #[serde(deserialize_with = "known")]

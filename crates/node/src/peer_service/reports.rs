@@ -141,11 +141,11 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
         }
         PeerQuery::AddDisk { path, capacity_bytes, overwrite, take_over } => {
             let add = AddDisk { node: None, path, capacity_bytes, overwrite, take_over };
-            let added = api::nodes::add_disk_for_peer(context, add).await;
+            let added = api::disks::add_for_peer(context, add).await;
             added.map(PeerResponse::DiskAdded).map_err(AnswerError::Disk)
         }
         PeerQuery::RemoveDisk { disk } => {
-            let removed = api::nodes::remove_own_disk(context, disk).await;
+            let removed = api::disks::remove_for_peer(context, disk).await;
             removed.map(|()| PeerResponse::Done).map_err(AnswerError::Disk)
         }
         PeerQuery::Scrub { volume, begin } => {

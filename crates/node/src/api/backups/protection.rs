@@ -1,17 +1,16 @@
 //! Starts, ends and describes continuous protection.
 
-use super::{failed, open, stored, transfers};
+mod plan;
+
+use super::{failed, open, transfers};
 use crate::{
     api::{errors, preconditions, snapshots::latest},
     context::NodeContext,
-    controllers::backups::{detached, settings::note_protection},
+    controllers::backups::settings::note_protection,
     peer::{BackupQuery, TransferRole},
 };
-use holdfast_api::types::{
-    ErrorBody, ErrorCode, Expect, ProtectVolume, ProtectionState, ProtectionStatus, Reason,
-    TimeSpan,
-};
-use holdfast_meta::{BackupChange, Command, TargetName};
+use holdfast_api::types::{ErrorBody, ErrorCode, Expect, ProtectVolume, ProtectionStatus, Reason};
+use holdfast_meta::{BackupChange, Command};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -39,27 +38,13 @@ pub(super) async fn protect(
         }
         protection = Some((opened.name, keep_s));
     }
-    let event = match (&protection, &volume.backups.protection) {
-        (Some((target, _)), None) => {
-            Some(format!("its writes are shipped to {target} from now on"))
-        }
-        (None, Some(_)) => Some("its protection is turned off".to_owned()),
-        _ => None,
-    };
-    let is_abandoned = |old: &&TargetName| protection.as_ref().is_none_or(|(new, _)| new != *old);
-    let old_target = volume.backups.protection.as_ref().map(|it| &it.target).filter(is_abandoned);
-    let is_new = old_target.is_some() || volume.backups.protection.is_none();
-    let begun = protection.clone().filter(|_| is_new && volume.inflow().is_none());
+    let plan::Consequences { notes, event } = plan::change(&volume, protection.as_ref());
     let command = Command::Backup(BackupChange::Protect { volume: volume.id, protection });
     preconditions::propose(&context.cluster, &volume, expect, command).await?;
-    if let Some(target) = old_target {
+    for (target, keep_s) in notes {
         // If this fails, the leader stores the settings when the target is back.
-        let _ =
-            timeout(READ_MAX / 2, note_protection(&context.backups, &volume, target, None)).await;
-    }
-    if let Some((target, keep_s)) = begun {
-        let note = note_protection(&context.backups, &volume, &target, Some(keep_s));
-        let _ = timeout(READ_MAX / 2, note).await;
+        let _ = timeout(READ_MAX / 2, note_protection(&context.backups, &volume, &target, keep_s))
+            .await;
     }
     event
         .into_iter()
@@ -95,58 +80,7 @@ pub(super) async fn status(
     let (report, timeline) = tokio::join!(report, timeout(READ_MAX, read));
     let timeline = timeline.map_err(|_| format!("target {} does not answer", protection.target));
     let timeline = timeline.and_then(|read| read.map_err(|error| error.to_string()));
-    let restorable = timeline.as_ref().map(stored::spans).unwrap_or_default();
     let owner = context.backups.owner(volume.id);
-    let has_other_owner = timeline.as_ref().is_ok_and(|it| it.root.check_owner(owner).is_err());
-    // The error of a base that is being retried is recorded with the volume.
-    let base_error =
-        context.cluster.catalogue().backup_failure(&volume, &protection.target).map(str::to_owned);
-    let base_error = base_error.filter(|_| protection.needs_base);
-    let error = report.as_ref().and_then(|it| it.error.clone()).or(base_error);
-    let state = match &report {
-        _ if has_other_owner || report.as_ref().is_some_and(|it| it.superseded) => {
-            ProtectionState::Superseded
-        }
-        _ if error.is_some() => ProtectionState::Behind,
-        _ if protection.needs_base => ProtectionState::Starting,
-        Some(report)
-            if report.needs_base
-                || timeline.as_ref().is_ok_and(|it| !it.is_last_run_restorable()) =>
-        {
-            ProtectionState::Starting
-        }
-        Some(report) if report.lag_ms > Some(ProtectionStatus::CURRENT_LAG_MS) => {
-            ProtectionState::Behind
-        }
-        // The comparison has just interrupted the log.
-        Some(_) if has_changed => ProtectionState::Starting,
-        Some(_) if !other_lines.is_empty() => ProtectionState::Diverged,
-        Some(_) => ProtectionState::Current,
-        None if context.cluster.catalogue().engine_node(&volume).is_some() => {
-            ProtectionState::Unknown
-        }
-        // A planned switch waits for `idle`, so only a target that answers can justify it.
-        None if !timeline.as_ref().is_ok_and(|it| detached::is_shipped(&volume, it)) => {
-            ProtectionState::Behind
-        }
-        None => ProtectionState::Idle,
-    };
-    let gap = |pair: &[TimeSpan]| TimeSpan {
-        from_ms: pair[0].until_ms + 1,
-        until_ms: pair[1].from_ms.saturating_sub(1),
-    };
-    let diverged = other_lines
-        .first()
-        .map(|line| format!("another copy of this cluster has stored other states as {line}"));
-    Ok(ProtectionStatus {
-        target: protection.target.to_string(),
-        keep_s: protection.keep_s,
-        state,
-        lag_ms: report.and_then(|it| it.lag_ms),
-        error: error
-            .or(timeline.map_or_else(Some, |it| it.problems().first().map(ToString::to_string)))
-            .or(diverged),
-        gaps: restorable.windows(2).map(gap).filter(|gap| gap.from_ms <= gap.until_ms).collect(),
-        restorable,
-    })
+    let facts = plan::Facts { report, timeline, owner, has_changed, other_lines };
+    Ok(plan::status(&context.cluster.catalogue(), &volume, protection, facts))
 }

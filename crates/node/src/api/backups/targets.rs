@@ -1,26 +1,23 @@
 //! Adds and lists backup targets, and rewraps their keys.
 
+mod plan;
+
 use super::{failed, invalid, propose, rejected};
 use crate::{
     api::errors,
     cluster::{REPORT_MAX, name_of},
     context::NodeContext,
-    controllers::backups::targets::seal_credentials,
     peer::{BackupQuery, PeerQuery, QueryError},
     security::{volume_keys, wrapping_keys::KEY_OWNER},
 };
 use holdfast_api::types::{AddBackupTarget, BackupTargetStatus, ErrorBody, ErrorCode, Rewrapped};
-use holdfast_backup::{Credentials, Key};
 use holdfast_keys::KeyError;
 use holdfast_meta::{
-    BackupChange, BackupRejection, BackupTarget, Catalogue, FeatureLevel, TargetKey, TargetName,
+    BackupChange, BackupRejection, BackupTarget, Catalogue, TargetKey, TargetName,
 };
 use holdfast_types::NodeId;
 use std::time::Duration;
 
-const GRACE_S_DEFAULT: u64 = 86_400;
-/// The lowest accepted rate limit. Below it, one pack would take about ten minutes or more.
-const RATE_BYTES_MIN: u64 = 64 << 10;
 /// The wait for another node to read the target.
 const PROBE_MAX: Duration = Duration::from_secs(20);
 
@@ -56,41 +53,13 @@ pub(super) async fn add(
     let name: TargetName = errors::parse(&add.name)?;
     let bytes = holdfast_keys::single_key(&add.key);
     let bytes = bytes.map_err(|cause| invalid(format!("the key file is invalid: {cause}")))?;
-    if add.rate_bytes.is_some_and(|rate| rate < RATE_BYTES_MIN) {
-        return Err(invalid(format!(
-            "the rate must be at least {} KiB per second",
-            RATE_BYTES_MIN >> 10
-        )));
-    }
+    let (mut target, level) = plan::target(add, &bytes)?;
     errors::catch_up(&context.cluster).await?;
-    let is_new =
-        add.proxy.is_some() || matches!(add.url.split_once("://"), Some(("gs" | "azure", _)));
-    errors::require_level(
-        &context.cluster,
-        if is_new { FeatureLevel::V6 } else { FeatureLevel::V5 },
-    )
-    .await?;
-    let key = Key::new(&bytes);
-    let target = BackupTarget {
-        credentials: seal_credentials(&key, &credentials(&add)?, add.proxy.as_deref()),
-        url: add
-            .url
-            .strip_suffix('/')
-            .filter(|it| !it.ends_with('/'))
-            .unwrap_or(&add.url)
-            .to_owned(),
-        endpoint: add.endpoint,
-        region: add.region,
-        ca_certificates: add.ca_certificates,
-        key: match volume_keys::wrap(&context.security, KEY_OWNER, &bytes).await {
-            Err(KeyError::NoSource) => TargetKey::Plain(*bytes),
-            wrapped => TargetKey::Wrapped(wrapped.map_err(cannot_wrap)?),
-        },
-        key_id: key.id(),
-        rate_bytes: add.rate_bytes,
-        grace_s: add.grace_s.unwrap_or(GRACE_S_DEFAULT),
-        read_only: add.read_only,
-    };
+    errors::require_level(&context.cluster, level).await?;
+    match volume_keys::wrap(&context.security, KEY_OWNER, &bytes).await {
+        Err(KeyError::NoSource) => {}
+        wrapped => target.key = TargetKey::Wrapped(wrapped.map_err(cannot_wrap)?),
+    }
     // Check for a name conflict and for the keys first, so that a rejected request does not initialise the store.
     if context.cluster.catalogue().backup_target(&name).is_ok_and(|old| old.url != target.url) {
         return Err(rejected(&context.cluster, BackupRejection::TargetExists(name)));
@@ -120,23 +89,6 @@ pub(super) async fn add(
     }
     context.cluster.events.record(format!("backup target {name}: set to {}", target.url));
     Ok(describe(&name, &target))
-}
-
-fn credentials(add: &AddBackupTarget) -> Result<Credentials, ErrorBody> {
-    let (id, secret, token) =
-        (add.access_key_id.clone(), add.secret_access_key.clone(), add.session_token.clone());
-    match (id, secret, token, add.credentials.clone(), add.node_credentials) {
-        (None, None, None, None, false) => Ok(Credentials::None),
-        _ if add.url.starts_with("file://") => Err(invalid("a directory takes no credentials")),
-        (None, None, None, None, true) => Ok(Credentials::Environment),
-        (None, None, None, Some(secret), false) => Ok(Credentials::Secret(secret)),
-        (Some(id), Some(secret), token, None, false) => {
-            Ok(Credentials::AccessKey { id, secret, token })
-        }
-        _ => Err(invalid(
-            "give either an access key's id and secret, --credentials-file or --node-credentials",
-        )),
-    }
 }
 
 fn cannot_wrap(cause: impl std::fmt::Display) -> ErrorBody {

@@ -1,15 +1,67 @@
-//! Asks for the state of a volume's replicas, and decides whether it needs a recovery.
+//! The facts of a recovery, and the verdict on whether a stripe needs one. This module performs no I/O.
 
 use crate::{
     api::data_loss::{self, LossVerdict, SurvivingReplica},
-    cluster::{Cluster, Scope, name_of},
-    context::NodeContext,
-    peer::ReplicaReport,
+    cluster::name_in,
+    peer::NodeReport,
 };
-use futures_util::future::join_all;
-use holdfast_meta::{Catalogue, Doubt, Stripe, StripeRef};
-use holdfast_types::Epoch;
-use tokio::task::JoinSet;
+use holdfast_meta::{Catalogue, Doubt, Stripe, StripeRef, Volume};
+use holdfast_types::{Epoch, NodeId, StripeId, VolumeId};
+use std::sync::Arc;
+
+/// One observation of a volume.
+pub(super) struct Facts {
+    /// The planned commands are rejected if the volume changes after this version.
+    pub(super) catalogue: Arc<Catalogue>,
+    pub(super) volume: Volume,
+    pub(super) engine: Engine,
+    /// The observed stripes, of which there is at least one.
+    pub(super) stripes: Vec<StripeSurvey>,
+}
+
+impl Facts {
+    pub(super) fn name_of(&self, node: NodeId) -> String {
+        name_in(&self.catalogue, node)
+    }
+}
+
+/// The observed state of a volume's engine.
+pub(super) enum Engine {
+    Absent,
+    /// The node that should run the engine does not respond.
+    Silent(NodeId),
+    /// That node has answered, and serves these stripes.
+    Answered(NodeId, Vec<StripeId>),
+}
+
+impl Engine {
+    pub(super) fn reported(node: NodeId, report: &NodeReport, volume: VolumeId) -> Self {
+        // An engine that has lost its quorum still reports `serving` while it waits.
+        let serves = |id: &StripeId| {
+            report.engine(*id).is_some_and(|it| it.serving)
+                && report.waiting.iter().all(|(waits, _)| waits != id)
+        };
+        Self::Answered(node, volume.stripes().filter(serves).collect())
+    }
+
+    /// The node that serves `stripe` to clients.
+    pub(super) fn serving(&self, stripe: StripeId) -> Option<NodeId> {
+        match self {
+            Self::Answered(node, served) if served.contains(&stripe) => Some(*node),
+            _ => None,
+        }
+    }
+}
+
+/// The result of reading a replica.
+#[derive(Clone, Copy)]
+pub(super) enum Blocks {
+    Intact,
+    /// The replica could not be read completely in time.
+    Unchecked,
+    /// This is the first block that fails its checksum.
+    Corrupt(u64),
+}
 
 /// The replicas of a stripe, or of a volume without stripes, and the verdict that rests on them.
 pub(super) struct StripeSurvey {
@@ -32,20 +84,17 @@ impl StripeSurvey {
     }
 }
 
-/// Surveys these stripes of one volume, and returns a result for each, in order.
-pub(super) async fn survey(
-    context: &NodeContext,
+/// Judges the replicas that were `found` for each of these stripes of one volume.
+pub(super) fn assess(
+    catalogue: &Catalogue,
     stripes: Vec<StripeRef<'_>>,
+    mut found: Vec<Vec<SurvivingReplica>>,
 ) -> Vec<StripeSurvey> {
-    // The bounds are read first, because those of a busy volume soon pass the replicas' answers.
-    let catalogue = context.cluster.catalogue();
-    let asked: Vec<_> = stripes.iter().map(|&stripe| survey_replicas(context, stripe)).collect();
-    let mut found = join_all(asked).await;
     let mut foreign: Vec<Epoch> = Vec::new();
     for (&stripe, copies) in stripes.iter().zip(&mut found) {
         for copy in copies {
-            copy.doubt = copy.find_doubt(&catalogue, stripe);
-            foreign.extend(foreign_epoch(&catalogue, stripe, copy));
+            copy.doubt = copy.find_doubt(catalogue, stripe);
+            foreign.extend(foreign_epoch(catalogue, stripe, copy));
         }
     }
     let mut surveys = Vec::new();
@@ -57,7 +106,7 @@ pub(super) async fn survey(
                 copy.doubt = Some(Doubt::Diverged);
             }
         }
-        let verdict = match data_loss::rollback(&catalogue, stripe, &copies) {
+        let verdict = match data_loss::rollback(catalogue, stripe, &copies) {
             Some(reason) if !stripe.is_missing() => LossVerdict::Lost(reason),
             _ => assess_loss(stripe, &copies),
         };
@@ -83,52 +132,6 @@ fn foreign_epoch(
     let may_be_shared = found.last.epoch == catalogue.bounds(stripe).commit.0
         || catalogue.was_overwritten(stripe, found.last.epoch, found.commit);
     (!may_be_shared).then_some(found.last.epoch)
-}
-
-/// Replicas of the volume that nodes have on their disks although its set does not list them.
-async fn unlisted(cluster: &Cluster, stripe: StripeRef<'_>) -> Vec<holdfast_meta::ReplicaMember> {
-    let (reports, catalogue) =
-        (cluster.reports(&Scope::everything(cluster.node_ids())).await, cluster.catalogue());
-    let mut found = Vec::new();
-    for (node, report) in reports {
-        for ReplicaReport { volume: of, replica, disk, .. } in report.replicas {
-            // A node may still have a stale copy of a disk that another node has taken over.
-            let is_owner = catalogue.part(disk).is_some_and(|known| known.drive.node == node);
-            if of == stripe.id && is_owner && stripe.set.all().all(|copy| copy.replica != replica) {
-                found.push(holdfast_meta::ReplicaMember { replica, node, disk, ready: true });
-            }
-        }
-    }
-    found
-}
-
-/// Asks for the state of every replica: members first, then learners, then unlisted ones.
-async fn survey_replicas(context: &NodeContext, stripe: StripeRef<'_>) -> Vec<SurvivingReplica> {
-    let all = stripe.set.all().copied().chain(unlisted(&context.cluster, stripe).await);
-    let (mut asked, mut found) = (JoinSet::new(), Vec::new());
-    for (index, at) in all.enumerate() {
-        found.push(SurvivingReplica {
-            at,
-            node: name_of(&context.cluster, at.node),
-            voter: index < stripe.set.members.len(),
-            listed: index < stripe.set.all().count(),
-            doubt: None,
-            found: Err(crate::peer::QueryError::Failed("its node did not answer".to_owned())),
-        });
-        let (context, id) = (context.clone(), stripe.id);
-        asked.spawn(async move {
-            (index, context.cluster.surviving_state(at.node, id, at.replica).await)
-        });
-    }
-    while let Some(answered) = asked.join_next().await {
-        // A query task that panicked counts as unanswered.
-        if let Ok((at, remains)) = answered {
-            found[at].found = remains;
-        }
-    }
-    // The member of a missing stripe is a placeholder.
-    found.retain(|copy| !stripe.is_missing() || !copy.voter);
-    found
 }
 
 /// Decides whether data may be lost, allowing for a recovered catalogue that may be outdated.

@@ -1,8 +1,8 @@
 //! Asks a replica for the ranges that differ between two snapshots.
 
-use super::{find, latest};
+use super::{latest, plan};
 use crate::context::NodeContext;
-use holdfast_api::types::{ByteRange, DiffQuery, ErrorBody, ErrorCode, Reason, SnapshotDiff};
+use holdfast_api::types::{ByteRange, DiffQuery, ErrorBody, ErrorCode, SnapshotDiff};
 use holdfast_types::{SLOT_BYTES, SlotNo};
 
 pub(super) async fn page(
@@ -11,37 +11,18 @@ pub(super) async fn page(
     query: DiffQuery,
 ) -> Result<SnapshotDiff, ErrorBody> {
     let catalogue = latest(context).await;
-    let (target, volume) = find(&catalogue, text)?;
-    let base = query.base.as_deref().map(|base| match base.contains('@') {
-        true => find(&catalogue, base),
-        false => find(&catalogue, base)
-            .or_else(|_| find(&catalogue, &format!("{}@{base}", target.volume_name))),
-    });
-    let base = base.transpose()?.map(|(base, _)| base);
-    if base.as_ref().is_some_and(|base| base.volume != target.volume) {
-        let message = "the two snapshots belong to different volumes";
-        return Err(ErrorBody::new(ErrorCode::Invalid, message, ""));
-    }
-    if base.iter().chain([&target]).any(|it| it.lsn().is_none()) {
-        let busy =
-            ErrorBody::new(ErrorCode::Conflict, "the snapshot is still being created", "try again");
-        return Err(busy.because(Reason::InProgress));
-    }
+    let (target, base) = plan::comparison(&catalogue, text, query.base.as_deref())?;
     if query.offset >= target.size_bytes {
         return Ok(ranges(target.size_bytes, &[], None, None));
     }
     let from = SlotNo::new(query.offset / SLOT_BYTES as u64);
-    let cause =
-        match context.cluster.changed_slots(volume.id, base.map(|it| it.id), target.id, from).await
-        {
-            Ok((runs, next)) => {
-                return Ok(ranges(target.size_bytes, &runs, next, query.limit));
-            }
-
-            Err(error) => error.to_string(),
-        };
-    let message = format!("no replica can compare the snapshots: {cause}");
-    Err(ErrorBody::new(ErrorCode::Unavailable, message, "see `holdfast volume show`"))
+    let base = base.map(|it| it.id);
+    let changed = context.cluster.changed_slots(target.volume, base, target.id, from).await;
+    let (runs, next) = changed.map_err(|cause| {
+        let message = format!("no replica can compare the snapshots: {cause}");
+        ErrorBody::new(ErrorCode::Unavailable, message, "see `holdfast volume show`")
+    })?;
+    Ok(ranges(target.size_bytes, &runs, next, query.limit))
 }
 
 /// Converts a replica's page to at most `limit` byte ranges within the snapshot's size.

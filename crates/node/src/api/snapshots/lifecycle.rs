@@ -1,16 +1,16 @@
 //! Creates and deletes snapshots, and reverts volumes to them.
 
-use super::{current, failed, find, status};
+use super::{current, failed, find, plan, status};
 use crate::{
     api::{errors, preconditions},
     cluster::Cluster,
     context::NodeContext,
     controllers::snapshots::{
-        create::{self, CreateError, check_space},
+        create::{self, check_space},
         engine_node,
     },
 };
-use holdfast_api::types::{CreateSnapshot, ErrorBody, ErrorCode, Expect, SnapshotStatus};
+use holdfast_api::types::{CreateSnapshot, ErrorBody, Expect, SnapshotStatus};
 use holdfast_meta::{Catalogue, Command, FeatureLevel, SnapshotChange, SnapshotLabel, VolumeName};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -71,32 +71,11 @@ pub(super) async fn revert(
     };
     let mut catalogues = context.cluster.meta.catalogue();
     let ended = async { catalogues.wait_for(has_ended).await.ok().map(|it| it.clone()) };
-    let Ok(Some(catalogue)) = timeout(REVERT_MAX, ended).await else {
-        let message = format!("the revert of volume {} is not committed yet", volume.name);
-        let remedy = "it continues when a majority of the replicas is available, and the volume cannot be attached until then";
-        return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
-    };
-    match catalogue.volume(volume.id).filter(|it| !it.is_retained()) {
-        Some(now) if now.reverted_to == Some(snapshot.id) => {
-            let is_applied = context.cluster.await_applied_revert(now).await;
-            let notice = "the volume is reverted, but reads wait until its busy disks have applied their logs";
-            Ok((volume.name, (!is_applied).then(|| notice.to_owned())))
-        }
-        Some(_) if catalogue.snapshot(snapshot.id).is_none() => {
-            let message =
-                format!("the replicas of volume {} no longer have the snapshot", volume.name);
-            Err(ErrorBody::new(ErrorCode::NotFound, message, "see `holdfast events`"))
-        }
-        Some(now) if now.revert.is_none() && !now.snapshots_unchecked => {
-            Err(failed(&context.cluster, CreateError::NoSpace(volume.name)))
-        }
-        _ => {
-            let message = format!(
-                "volume {} was deleted, recovered or reverted again meanwhile",
-                volume.name
-            );
-            let overtaken = ErrorBody::new(ErrorCode::Conflict, message, "see `holdfast events`");
-            Err(overtaken.because(holdfast_api::types::Reason::Overtaken))
-        }
-    }
+    let catalogue = timeout(REVERT_MAX, ended).await.ok().flatten();
+    let reverted = plan::reverted(catalogue.as_deref(), &volume, snapshot.id);
+    let reverted = reverted.map_err(|it| it.into_error(&context.cluster))?;
+    let is_applied = context.cluster.await_applied_revert(reverted).await;
+    let notice =
+        "the volume is reverted, but reads wait until its busy disks have applied their logs";
+    Ok((volume.name, (!is_applied).then(|| notice.to_owned())))
 }

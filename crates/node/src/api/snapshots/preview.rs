@@ -213,10 +213,8 @@ async fn ask(cluster: &Cluster, node: NodeId, disk: DiskId, query: SpaceQuery) -
     let asked = Box::pin(cluster.query(node, PeerQuery::SharedSpace(query), MEASURE_MAX));
     let answer = timeout(MEASURE_MAX, unless_hung(cluster, node, disk, asked));
     let unreachable = async {
-        tokio::time::sleep(LIVENESS_INTERVAL).await;
-        while cluster.summary(node).await.is_ok() {
-            tokio::time::sleep(LIVENESS_INTERVAL).await;
-        }
+        let mut retry = crate::cluster::runner::Retry::every(LIVENESS_INTERVAL).pausing_first();
+        while retry.next().await && cluster.summary(node).await.is_ok() {}
     };
     tokio::select! {
         answer = answer => match answer {

@@ -50,6 +50,7 @@ fn sample() -> NodeState {
             cut_off_users: vec![(volume, NODE, 11)],
         }),
         portals: Some(PortalAddresses { iscsi: "g".into(), nvme: "h".into() }),
+        nbd_plain: None,
         exposure: vec!["i".into()],
         transfers: vec![TransferReport {
             volume,

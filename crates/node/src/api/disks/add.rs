@@ -1,0 +1,244 @@
+//! Adds a disk: formats it if necessary, opens it, and takes it over from a node that is gone.
+
+use super::{
+    lists::{self, blocking},
+    plan::{self, Addition, Host, Standing, Takeover},
+    remove::ask_owner,
+};
+use crate::{
+    DiskConfig, NodeError, StoreConfig,
+    api::errors,
+    cluster::{Cluster, PROPOSE_MAX, SummedStatus, name_of},
+    context::NodeContext,
+    controllers::registration::disk_claim,
+    peer::{PeerQuery, PeerResponse, QueryError},
+    storage::disks,
+};
+use holdfast_api::types::{AddDisk, ErrorBody, ErrorCode};
+use holdfast_engine::runtime::DiskChangeError;
+use holdfast_meta::{Catalogue, Command, DiskSpec, FeatureLevel, ProposeError, Rejected};
+use holdfast_replica::DiskStoreError;
+use holdfast_types::{DriveId, NodeId};
+use std::{path::Path, time::Duration};
+use tokio::time::timeout;
+
+/// Longest wait for an added disk to be in the catalogue.
+const REGISTER_MAX: Duration = Duration::from_secs(10);
+/// Longest wait for another node to format and register a disk.
+const ADD_MAX: Duration = Duration::from_secs(60);
+
+/// Adds a disk to this node or to the node that the request names.
+pub(in crate::api) async fn add(context: &NodeContext, add: AddDisk) -> Result<DriveId, ErrorBody> {
+    match errors::node(&context.cluster, add.node.as_deref())? {
+        node if node == context.cluster.me.id => add_here(context, add, false).await,
+        node => forward(&context.cluster, node, add).await,
+    }
+}
+
+/// Adds a disk to this node at the request of another node.
+pub(crate) async fn add_for_peer(
+    context: &NodeContext,
+    add: AddDisk,
+) -> Result<DriveId, ErrorBody> {
+    add_here(context, add, !context.security.gate.is_secure()).await
+}
+
+async fn forward(cluster: &Cluster, node: NodeId, add: AddDisk) -> Result<DriveId, ErrorBody> {
+    errors::require_level(cluster, FeatureLevel::V6).await?;
+    errors::catch_up(cluster).await?;
+    let AddDisk { node: name, path, capacity_bytes, overwrite, take_over } = add;
+    let query = PeerQuery::AddDisk { path, capacity_bytes, overwrite, take_over };
+    let cause = match cluster.query(node, query, ADD_MAX).await {
+        Ok(PeerResponse::DiskAdded(disk)) => match errors::catch_up(cluster).await {
+            Ok(()) => return Ok(disk),
+            Err(error) => format!("it has opened the disk, but {}", error.message),
+        },
+        Err(QueryError::Failed(refusal)) => {
+            return Err(ErrorBody::new(ErrorCode::Conflict, refusal, ""));
+        }
+        Ok(_) => "it sent an unexpected response".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let message =
+        format!("node {} did not confirm the new disk: {cause}", name.unwrap_or_default());
+    Err(ErrorBody::new(ErrorCode::Timeout, message, "check `holdfast disk list` later"))
+}
+
+async fn add_here(
+    context: &NodeContext,
+    add: AddDisk,
+    is_anonymous: bool,
+) -> Result<DriveId, ErrorBody> {
+    let cluster = &context.cluster;
+    let addition =
+        plan::addition(add, Host { is_compute: cluster.meta.is_compute(), is_anonymous })?;
+    lists::require_writable(context).await?;
+    if addition.take_over {
+        errors::require_level(cluster, FeatureLevel::V2).await?;
+        // The disk is already open if it was configured at startup, or was refused earlier.
+        if let Some(disk) = open_at(cluster, &addition.config.path).await {
+            return keep_open_disk(context, disk, addition).await.map(|()| disk);
+        }
+    }
+    let disk = open(context, &addition).await?;
+    let registered = async {
+        take_over(context, disk, &addition).await?;
+        await_registration(context, disk).await
+    };
+    if let Err(refusal) = registered.await {
+        // The disk stays open until the node restarts, because its data may still be needed.
+        lists::forget(context, addition.config.path).await;
+        return Err(refusal);
+    }
+    Ok(disk)
+}
+
+async fn open_at(cluster: &Cluster, path: &Path) -> Option<DriveId> {
+    let status = cluster.shard.status().await.ok()?;
+    status.disks.iter().find(|disk| Path::new(&disk.label) == path).map(|it| it.disk.drive())
+}
+
+/// Takes over a disk that is already open, and records it for the next start.
+async fn keep_open_disk(
+    context: &NodeContext,
+    disk: DriveId,
+    addition: Addition,
+) -> Result<(), ErrorBody> {
+    take_over(context, disk, &addition).await?;
+    let (added, config) = (context.added_disks.clone(), addition.config);
+    let recorded = blocking(move || added.add(&config).map_err(|it| cannot_record(config, it)));
+    recorded.await.map_err(|error| failed(context, &error))?;
+    // The answer must not repeat the rejection that the takeover has just resolved.
+    let _ = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
+    if is_registered(context, &context.cluster.catalogue(), disk) {
+        context.disks.set_unregistered(disk, None);
+    }
+    Ok(())
+}
+
+/// Formats a disk if necessary, records it for the next start, and gives it to the shards.
+async fn open(context: &NodeContext, addition: &Addition) -> Result<DriveId, ErrorBody> {
+    let (config, path) = (addition.config.clone(), addition.config.path.clone());
+    let format = StoreConfig { overwrite: addition.overwrite.clone(), ..context.store.clone() };
+    let (added, level) = (context.added_disks.clone(), context.cluster.meta.feature_level());
+    let accepts_damage = addition.take_over;
+    let prepared = blocking(move || {
+        let prepared = disks::prepare(config.clone())?;
+        let parts = disks::parts_of_new(&config, &format, level);
+        match disks::format_if_needed(&prepared, &format, parts) {
+            Err(NodeError::DamagedPart { .. }) if accepts_damage => {}
+            other => other?,
+        }
+        let prepared = prepared.find_parts()?;
+        // Once the disk is recorded, the next start opens it even if this request fails.
+        Ok((prepared, added.add(&config).map_err(|it| cannot_record(config, it))?))
+    });
+    let (prepared, is_new) = prepared.await.map_err(|error| failed(context, &error))?;
+    let (shards, store) = (&context.cluster.shard, &context.store);
+    let opened =
+        disks::add_to_shards(shards, prepared, store, &context.disks, accepts_damage).await;
+    if opened.is_err() && is_new {
+        lists::forget(context, path.clone()).await;
+    }
+    let disk = opened.map_err(|error| match error {
+        DiskChangeError::Build(error) => failed(context, &error),
+        error => ErrorBody::new(ErrorCode::Conflict, error.to_string(), ""),
+    })?;
+    tracing::info!(%disk, "disk added");
+    let known = context.known_disks.clone();
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || known.record([(path, disk)])).await
+    {
+        tracing::warn!(%disk, %error, "cannot record the disk's path");
+    }
+    Ok(disk)
+}
+
+async fn take_over(
+    context: &NodeContext,
+    disk: DriveId,
+    addition: &Addition,
+) -> Result<(), ErrorBody> {
+    let cluster = &context.cluster;
+    if addition.take_over {
+        errors::catch_up(cluster).await?;
+    }
+    let capacity_bytes = context.disks.capacity_and_open_time(disk).map_or(0, |(bytes, _)| bytes);
+    let (catalogue, path) = (cluster.catalogue(), addition.config.path.display().to_string());
+    let here =
+        DiskSpec { id: disk.first_part(), node: cluster.me.id, path: path.clone(), capacity_bytes };
+    let standing = standing(cluster, &catalogue, disk).await?;
+    let refused = |error| match error {
+        // The cause already includes the remedy.
+        ProposeError::Rejected(Rejected::Members(cause)) => {
+            ErrorBody::new(ErrorCode::Conflict, cause, "")
+        }
+        error => errors::refused(cluster, error),
+    };
+    match plan::takeover(&catalogue, &here, standing, addition.take_over)? {
+        Takeover::Unneeded => {}
+        Takeover::Readmit => drop(cluster.propose(Command::PutDisk(here)).await.map_err(refused)?),
+        Takeover::From(from) => {
+            cluster.propose(Command::MoveDisk { disk: here, from }).await.map_err(refused)?;
+            let owner = name_of(cluster, from);
+            let event = format!("disk {path}: taken over from node {owner} with its replicas");
+            cluster.events.record(event);
+            tracing::info!(%disk, %path, from = %owner, "disk taken over with its replicas");
+        }
+    }
+    Ok(())
+}
+
+async fn standing(
+    cluster: &Cluster,
+    catalogue: &Catalogue,
+    disk: DriveId,
+) -> Result<Standing, ErrorBody> {
+    if let Some(known) = catalogue.drive(disk) {
+        return Ok(Standing::Listed(known.node, ask_owner(cluster, known).await));
+    }
+    let status = cluster.shard.status().await.map_err(super::remove::shard_gone)?;
+    let open = SummedStatus::of(status).disks.into_iter().find(|it| it.disk == disk);
+    Ok(Standing::Unlisted(open.map(|it| disk_claim(cluster, catalogue, &it))))
+}
+
+/// Waits for the reconciler, which registers a new disk or rejects it within a second.
+async fn await_registration(context: &NodeContext, disk: DriveId) -> Result<(), ErrorBody> {
+    let mut catalogues = context.cluster.meta.catalogue();
+    let registered = catalogues.wait_for(|catalogue| is_registered(context, catalogue, disk));
+    if timeout(REGISTER_MAX, registered).await.is_ok() {
+        // The reconciler may have been refused the disk just before its takeover.
+        context.disks.set_unregistered(disk, None);
+        return Ok(());
+    }
+    let remedy = "this node keeps the disk open until it restarts, and ignores it after that";
+    let rejection = context.disks.unregistered(disk);
+    rejection.map_or(Ok(()), |reason| Err(ErrorBody::new(ErrorCode::Conflict, reason, remedy)))
+}
+
+fn is_registered(context: &NodeContext, catalogue: &Catalogue, disk: DriveId) -> bool {
+    catalogue.drive(disk).is_some_and(|it| it.node == context.cluster.me.id)
+}
+
+fn cannot_record(config: DiskConfig, source: std::io::Error) -> NodeError {
+    NodeError::DiskOpen { path: config.path, source }
+}
+
+fn failed(context: &NodeContext, error: &NodeError) -> ErrorBody {
+    let remedy = match error {
+        // These errors already include their remedy.
+        NodeError::Disk { source: DiskStoreError::Occupied { .. }, .. }
+        | NodeError::DamagedPart { .. }
+        | NodeError::DuplicateDisk { .. }
+        | NodeError::NotMounted { .. } => "",
+        NodeError::ControlCharacter { .. } => {
+            return ErrorBody::new(ErrorCode::Invalid, error.to_string(), "");
+        }
+        NodeError::Disk { path, .. } | NodeError::DiskOpen { path, .. }
+            if context.disks.is_partly_open(path) =>
+        {
+            "keep the disk; to use the replicas on its other parts, add --take-over"
+        }
+        _ => "fix the cause, or give another path",
+    };
+    ErrorBody::new(ErrorCode::Conflict, error.to_string(), remedy)
+}

@@ -1,0 +1,216 @@
+//! Decides what a move, a takeover or a further node needs, and how a move ends. This module performs
+//! no I/O.
+
+use crate::{cluster::name_in, peer::{Fault, QueryError}};
+use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
+use holdfast_meta::{Catalogue, Command, Precondition, Volume, VolumeName};
+use holdfast_types::{NodeId, VolumeId};
+use std::collections::BTreeSet;
+
+/// A condition without which a change would cut a volume's clients off.
+#[derive(Debug, PartialEq)]
+pub(super) enum Need {
+    /// This restricted node is in contact with the cluster.
+    Present(NodeId),
+    Answers(NodeId),
+    /// This node reaches a majority of the volume's replicas.
+    ReachesQuorum(NodeId),
+    /// A relay finds its engine, and an engine admits a relay, through their own catalogues.
+    WorkingStores(Vec<NodeId>, Change),
+}
+
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum Change {
+    #[error("the move of volume {0}, which it relays")]
+    Move(VolumeName),
+    #[error("the attachment of volume {0}")]
+    Attachment(VolumeName),
+    #[error("a further node for volume {0}")]
+    FurtherNode(VolumeName),
+}
+
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("node {node} is down, or cannot reach the cluster")]
+    Down { node: String },
+    #[error("node {node} does not answer: {cause}")]
+    Silent { node: String, cause: QueryError },
+    #[error("node {node} cannot reach a majority of the replicas of {volume}, which are on {}", hosts.join(", "))]
+    NoQuorum { node: String, volume: VolumeName, hosts: Vec<String> },
+    #[error("node {node} would not learn of {change}, because its metadata store hangs or is full ({fault})")]
+    HungStore { node: String, change: Change, fault: Fault },
+    #[error(
+        "a later request or a failover has chosen node {chosen} for the engine instead of {wanted}"
+    )]
+    Overtaken { chosen: String, wanted: String },
+    #[error("the volume was detached meanwhile")]
+    Detached,
+    #[error("the engine of {volume} is on {node} but is not serving yet")]
+    NotServing { volume: VolumeName, node: String, lagging: Option<String> },
+    #[error("the engine of {volume} is still on {node}{}", if *is_withdrawn { ", and the move is cancelled" } else { "" })]
+    NotMoved { volume: VolumeName, node: String, lagging: Option<String>, is_withdrawn: bool },
+}
+
+impl From<Refusal> for ErrorBody {
+    fn from(refusal: Refusal) -> Self {
+        use {
+            ErrorCode::{Conflict, Timeout, Unavailable},
+            Refusal::{NotMoved, NotServing},
+        };
+        let error = |code, remedy: &str| Self::new(code, refusal.to_string(), remedy);
+        let stays = "the volume stays where it is; see `holdfast status`";
+        match &refusal {
+            Refusal::Down { .. } | Refusal::Silent { .. } => error(Unavailable, stays),
+            Refusal::NoQuorum { .. } => {
+                error(Conflict, "repair the network, or choose another node; see `holdfast status`")
+            }
+            Refusal::HungStore { .. } => {
+                error(Unavailable, "repair its data directory; see `holdfast status`")
+            }
+            Refusal::Overtaken { .. } | Refusal::Detached => {
+                error(Conflict, "see `holdfast events`").because(Reason::Overtaken)
+            }
+            NotServing { lagging: Some(node), .. } | NotMoved { lagging: Some(node), .. } => error(
+                Timeout,
+                &format!("the metadata store of {node} hangs or lags; see `holdfast explain`"),
+            ),
+            NotMoved { is_withdrawn: true, .. } => error(Timeout, stays),
+            NotServing { .. } | NotMoved { .. } => error(
+                Timeout,
+                "the engine moves once both nodes are reachable and its in-flight requests have \
+                 completed; see `holdfast events`",
+            ),
+        }
+    }
+}
+
+pub(super) fn needs_of_move(catalogue: &Catalogue, volume: &Volume, to: NodeId) -> Vec<Need> {
+    let mut needs = vec![Need::ReachesQuorum(to)];
+    // The catalogue refuses a move of a detached volume, and one to a restricted node.
+    if volume.attached.is_some_and(|it| it.node != to) && !catalogue.is_restricted(to) {
+        let relays = Vec::from_iter(volume.relays.iter().copied());
+        if !relays.is_empty() {
+            needs.push(Need::WorkingStores(relays, Change::Move(volume.name.clone())));
+        }
+        needs.push(Need::Answers(to));
+    }
+    needs
+}
+
+/// The needs of attaching a volume to `user`, with its engine on `engine`.
+pub(super) fn needs_of_takeover(volume: &Volume, user: NodeId, engine: NodeId) -> Vec<Need> {
+    let (Some(attached), mut needs) = (volume.attached, Vec::new()) else { return Vec::new() };
+    if user != engine && !volume.restricted_users.contains(&user) {
+        needs.push(Need::Present(user));
+    }
+    if attached.node != engine {
+        needs.extend([Need::Answers(engine), Need::ReachesQuorum(engine)]);
+    }
+    needs.push(Need::WorkingStores(vec![engine], Change::Attachment(volume.name.clone())));
+    needs
+}
+
+pub(super) fn needs_of_new_user(catalogue: &Catalogue, volume: &Volume, node: NodeId) -> Vec<Need> {
+    let is_known =
+        volume.serving_nodes().any(|it| it == node) || volume.restricted_users.contains(&node);
+    let Some(attached) = volume.attached.filter(|_| !is_known) else { return Vec::new() };
+    let nodes = [attached.node, node].into_iter().filter(|it| !catalogue.is_restricted(*it));
+    vec![Need::WorkingStores(nodes.collect(), Change::FurtherNode(volume.name.clone()))]
+}
+
+/// Whether a requested move has been handed over. Fails if it no longer will be.
+pub(super) fn has_arrived(
+    catalogue: &Catalogue,
+    volume: VolumeId,
+    to: NodeId,
+) -> Result<bool, Refusal> {
+    let at = catalogue.volume(volume).and_then(|it| it.attached).map(|it| it.node);
+    match catalogue.moves_to(volume).or(at) {
+        _ if at == Some(to) => Ok(true),
+        Some(chosen) if chosen == to => Ok(false),
+        Some(chosen) => Err(Refusal::Overtaken {
+            chosen: name_in(catalogue, chosen),
+            wanted: name_in(catalogue, to),
+        }),
+        None => Err(Refusal::Detached),
+    }
+}
+
+/// What is wrong with the two ends of a move that has timed out.
+pub(super) struct Delay {
+    /// The ends whose metadata store hangs or lags.
+    pub(super) lagging: BTreeSet<NodeId>,
+    pub(super) is_target_silent: bool,
+}
+
+/// Withdraws a move whose target is at fault. It would otherwise interrupt the clients whenever that
+/// node recovers, long after the caller was told that it had failed.
+pub(super) fn after_timeout(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    to: NodeId,
+    delay: &Delay,
+) -> (Option<Command>, Refusal) {
+    let (id, volume) = (volume.id, volume.name.clone());
+    let Some((at, epoch)) = catalogue.volume(id).and_then(|it| Some((it.attached?.node, it.epoch)))
+    else {
+        return (None, Refusal::Detached);
+    };
+    let (node, lagging) =
+        (name_in(catalogue, at), delay.lagging.first().map(|it| name_in(catalogue, *it)));
+    if at == to {
+        return (None, Refusal::NotServing { volume, node, lagging });
+    }
+    let is_withdrawn = catalogue.moves_to(id) == Some(to)
+        && (delay.is_target_silent || delay.lagging.contains(&to));
+    let unchanged = Precondition { epoch: Some(epoch), ..Precondition::default() };
+    let withdrawal = Command::MoveEngine { volume: id, to: at }.only_if(id, unchanged);
+    (is_withdrawn.then_some(withdrawal), Refusal::NotMoved { volume, node, lagging, is_withdrawn })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::fixtures::{VOLUME, after, attached, node};
+
+    #[test]
+    fn only_a_node_that_gets_the_engine_must_answer() {
+        let ((catalogue, volume), [n1, n2]) = (attached(1), [1, 2].map(node));
+        let stores =
+            |node| Need::WorkingStores(vec![node], Change::Attachment(volume.name.clone()));
+        assert_eq!(
+            needs_of_move(&catalogue, &volume, n2),
+            [Need::ReachesQuorum(n2), Need::Answers(n2)]
+        );
+        assert_eq!(needs_of_move(&catalogue, &volume, n1), [Need::ReachesQuorum(n1)]);
+        assert_eq!(
+            needs_of_takeover(&volume, n2, n2),
+            [Need::Answers(n2), Need::ReachesQuorum(n2), stores(n2)]
+        );
+        assert_eq!(needs_of_takeover(&volume, n2, n1), [Need::Present(n2), stores(n1)]);
+        assert_eq!(needs_of_takeover(&after(&[]).1, n2, n2), []);
+        assert_eq!(needs_of_new_user(&catalogue, &volume, n1), []);
+    }
+
+    #[test]
+    fn a_move_that_times_out_is_withdrawn_if_its_target_is_at_fault() {
+        let moved = Command::MoveEngine { volume: VOLUME, to: node(2) };
+        let (catalogue, volume) = after(&[Command::attach(VOLUME, node(1)), moved]);
+        assert_eq!(has_arrived(&catalogue, VOLUME, node(2)), Ok(false));
+        assert!(matches!(has_arrived(&catalogue, VOLUME, node(3)), Err(Refusal::Overtaken { .. })));
+        for (lagging, is_target_silent, remains) in [
+            (None, true, false),
+            (Some(2), false, false),
+            (Some(1), false, true),
+            (None, false, true),
+        ] {
+            let delay =
+                Delay { lagging: lagging.map(node).into_iter().collect(), is_target_silent };
+            let mut later = catalogue.clone();
+            if let (Some(withdrawal), _) = after_timeout(&catalogue, &volume, node(2), &delay) {
+                later.apply(&withdrawal).unwrap();
+            }
+            assert_eq!(later.moves_to(VOLUME).is_some(), remains, "{lagging:?} {is_target_silent}");
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Decides how a node leaves the cluster, or yields its name. This module performs no I/O.
+
+use crate::api::{errors, restricted::DOWN_AFTER_MS};
+use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
+use holdfast_meta::{Catalogue, Command};
+use holdfast_trust::Right;
+use holdfast_types::NodeId;
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Step {
+    /// Takes the node out of the catalogue and of the metadata group.
+    Remove {
+        node: NodeId,
+        force: bool,
+    },
+    RevokeToken(String),
+    /// Also revokes all join tokens, with which the node could return.
+    RevokeKey(NodeId),
+    /// Waits until every reachable node enforces the earlier steps.
+    Propagate,
+}
+
+#[derive(Debug, PartialEq)]
+pub(in crate::api) enum Refusal {
+    /// A restricted node cannot join under this name.
+    NameInUse(String, NameHolder),
+    NoNode(String),
+    Running(String),
+}
+
+impl Refusal {
+    pub(in crate::api) fn into_error(self) -> ErrorBody {
+        let conflict =
+            |message: String, remedy: &str| ErrorBody::new(ErrorCode::Conflict, message, remedy);
+        let or_rename = |first: &str| format!("{first}, or give this machine its own name");
+        match self {
+            Self::NameInUse(name, NameHolder::Storage) => conflict(
+                format!("a storage node has the name {name}"),
+                &or_rename("drain and remove that node"),
+            ),
+            Self::NameInUse(name, NameHolder::Compute { .. }) => {
+                conflict(format!("a compute node named {name} is running"), &or_rename("stop it"))
+            }
+            Self::NameInUse(name, NameHolder::Restricted { .. }) => conflict(
+                format!("another restricted node named {name} may still be running"),
+                &or_rename(&format!("stop it and wait {} s", DOWN_AFTER_MS / 1000)),
+            )
+            .because(Reason::InProgress),
+            Self::NoNode(name) => errors::no_node(&name),
+            Self::Running(name) => {
+                conflict(format!("node {name} is running"), "drain and remove it instead")
+            }
+        }
+    }
+}
+
+fn revocations(catalogue: &Catalogue, right: &Right) -> Vec<Step> {
+    let tokens = catalogue.grants().iter().filter(|(_, grant)| grant.right == *right);
+    tokens.map(|(name, _)| Step::RevokeToken(name.to_string())).collect()
+}
+
+fn propagated(mut steps: Vec<Step>) -> Vec<Step> {
+    steps.extend((!steps.is_empty()).then_some(Step::Propagate));
+    steps
+}
+
+/// Revokes the tokens with which a restricted node that the cluster has forgotten would return.
+pub(super) fn tokens_of_absent(catalogue: &Catalogue, name: &str) -> Vec<Step> {
+    match catalogue.node_by_name(name) {
+        Some(_) => Vec::new(),
+        None => propagated(revocations(catalogue, &Right::Restricted(name.to_owned()))),
+    }
+}
+
+/// Removes the node with this name or id. `had_tokens` says whether [`tokens_of_absent`] found any.
+pub(super) fn removal(
+    catalogue: &Catalogue,
+    me: NodeId,
+    name: &str,
+    force: bool,
+    had_tokens: bool,
+) -> Result<Vec<Step>, Refusal> {
+    // A recovered catalogue may trust the key of a node that it does not list.
+    let (trusted, id) = (catalogue.trust_store().nodes(), name.parse().ok());
+    let listed = catalogue.node_by_name(name).or_else(|| catalogue.node(id?)).map(|it| it.id);
+    let Some(node) = id.filter(|it| trusted.contains(it)).or(listed) else {
+        return had_tokens.then(Vec::new).ok_or_else(|| Refusal::NoNode(name.to_owned()));
+    };
+    // A compute node may already have the token for its conversion.
+    let compute = catalogue.node(node).filter(|it| it.is_compute);
+    let right = compute.map(|it| Right::Restricted(it.name.clone()));
+    let mut tokens = right.map(|it| revocations(catalogue, &it)).unwrap_or_default();
+    let remove = Step::Remove { node, force };
+    if !trusted.contains(&node) {
+        let propagate = catalogue.is_restricted(node).then_some(Step::Propagate);
+        return Ok([remove].into_iter().chain(propagate).collect());
+    }
+    if node != me {
+        // The other nodes would revoke the key only a moment after the answer.
+        return Ok(propagated([remove, Step::RevokeKey(node)].into_iter().chain(tokens).collect()));
+    }
+    // This node can propose nothing after its removal, so it revokes the tokens first. A removal that
+    // will be refused must not cost them.
+    let is_possible = catalogue.storage_nodes().any(|it| it.id != node)
+        && catalogue.clone().apply(&Command::RemoveNode { node, force }).is_ok();
+    tokens.extend(revocations(catalogue, &Right::Join));
+    Ok(propagated(tokens).into_iter().filter(|_| is_possible).chain([remove]).collect())
+}
+
+pub(super) fn forget(node: NodeId, name: &str, is_running: bool) -> Result<Command, Refusal> {
+    match is_running {
+        true => Err(Refusal::Running(name.to_owned())),
+        false => Ok(Command::ForgetNode { node }),
+    }
+}
+
+/// The node that has the name under which a restricted node wants to join.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(in crate::api) enum NameHolder {
+    Storage,
+    /// A compute node can be asked, so its conversion need not wait for a silence.
+    Compute {
+        answers: bool,
+    },
+    Restricted {
+        silent_ms: Option<u64>,
+    },
+}
+
+pub(in crate::api) fn check_vacant(name: &str, holder: NameHolder) -> Result<(), Refusal> {
+    match holder {
+        NameHolder::Compute { answers: false }
+        | NameHolder::Restricted { silent_ms: Some(DOWN_AFTER_MS..) } => Ok(()),
+        _ => Err(Refusal::NameInUse(name.to_owned(), holder)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::fixtures::{VOLUME, after, node};
+    use holdfast_meta::SecurityChange;
+    use holdfast_trust::{Authority, Fingerprint, Grant, TrustStoreChange};
+
+    /// A secure cluster with the join token `j`, and the token `r` of a restricted node `gone`.
+    fn secure(further: &[Command]) -> Catalogue {
+        let key = |n: u8| Fingerprint([n; 32]);
+        let grant = |name: &str, n, right| {
+            let grant = Grant { proof: key(n), right, made_s: 0, until_s: 9, generation: 1 };
+            Command::Security(SecurityChange::Grant(name.to_owned(), grant))
+        };
+        let authority = Authority { key: key(0), root: Vec::new(), bridge: Vec::new() };
+        let renew = TrustStoreChange::Renew { from: 0, authority, maker: node(1) };
+        let mut commands = vec![Command::Security(SecurityChange::TrustStore(renew))];
+        commands
+            .extend([grant("j", 8, Right::Join), grant("r", 9, Right::Restricted("gone".into()))]);
+        commands.extend_from_slice(further);
+        after(&commands).0
+    }
+
+    #[test]
+    fn the_join_tokens_are_revoked_before_a_removal_is_answered() {
+        let (empty, in_use) = (secure(&[Command::DeleteVolume { volume: VOLUME }]), secure(&[]));
+        let steps = |catalogue, me| removal(catalogue, node(me), "n1", true, false).unwrap();
+        let remove = || Step::Remove { node: node(1), force: true };
+        assert_eq!(steps(&empty, 2), [remove(), Step::RevokeKey(node(1)), Step::Propagate]);
+        assert_eq!(steps(&empty, 1), [Step::RevokeToken("j".into()), Step::Propagate, remove()]);
+        assert_eq!(steps(&in_use, 1), [remove()], "a refused removal revokes nothing");
+        assert_eq!(steps(&after(&[]).0, 2), [remove()], "a plain cluster has no keys");
+    }
+
+    #[test]
+    fn an_absent_node_loses_its_tokens_and_a_running_one_is_not_forgotten() {
+        let catalogue = secure(&[]);
+        let revoked = [Step::RevokeToken("r".into()), Step::Propagate];
+        assert_eq!(tokens_of_absent(&catalogue, "gone"), revoked);
+        assert_eq!(removal(&catalogue, node(1), "gone", false, true), Ok(Vec::new()));
+        let unknown = Err(Refusal::NoNode("gone".into()));
+        assert_eq!(removal(&catalogue, node(1), "gone", false, false), unknown);
+        assert_eq!(forget(node(2), "n2", true), Err(Refusal::Running("n2".into())));
+    }
+}
