@@ -125,7 +125,7 @@ impl Cluster {
         }
     }
 
-    /// Where clients need TLS. The other nodes are assumed to share this node's `--nbd-plain`.
+    /// Where this node's clients need TLS. It also stands for a node that has not reported its own.
     pub(crate) fn tls_policy(&self) -> TlsPolicy {
         let is_secure = self.catalogue().trust_store().is_secure();
         TlsPolicy { is_secure, nbd_plain: self.nbd_plain }

@@ -394,7 +394,9 @@ impl ClusterView {
     }
 
     fn uri(&self, volume: &Volume, node: NodeId) -> Option<String> {
-        self.tls.advertised_export(&self.catalogue.node(node)?.nbd, volume.name.as_str())
+        let reported = self.states.known.get(&node).and_then(|it| it.nbd_plain);
+        let tls = uri::TlsPolicy { nbd_plain: reported.unwrap_or(self.tls.nbd_plain), ..self.tls };
+        tls.advertised_export(&self.catalogue.node(node)?.nbd, volume.name.as_str())
     }
 
     fn state(&self, stripe: StripeRef<'_>, engine: Option<&EngineReport>) -> VolumeState {

@@ -55,6 +55,7 @@ pub(super) async fn gather(
         path_faults: asks(Topic::PathFaults).then(|| cluster.own_path_faults()).unwrap_or_default(),
         waits,
         portals: asks(Topic::Portals).then(portals),
+        nbd_plain: asks(Topic::Portals).then(|| cluster.tls_policy().nbd_plain),
         exposure: asks(Topic::Exposure).then(exposure).unwrap_or_default(),
         transfers: asks(Topic::Transfers).then(transfers).unwrap_or_default(),
     })

@@ -46,8 +46,14 @@ pub(super) async fn check(
             Need::WorkingStores(nodes, change) => {
                 let scope = Scope::disks(nodes.clone());
                 let states = Box::pin(cluster.states(&scope, &[Topic::Faults])).await;
-                if let Some((node, fault)) = nodes.iter().find_map(|it| Some((*it, states.unfit(*it)?))) {
-                    return Err(Refusal::HungStore { node: name(node), change, fault: fault.clone() });
+                if let Some((node, fault)) =
+                    nodes.iter().find_map(|it| Some((*it, states.unfit(*it)?)))
+                {
+                    return Err(Refusal::HungStore {
+                        node: name(node),
+                        change,
+                        fault: fault.clone(),
+                    });
                 }
             }
         }

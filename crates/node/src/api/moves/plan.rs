@@ -1,7 +1,10 @@
 //! Decides what a move, a takeover or a further node needs, and how a move ends. This module performs
 //! no I/O.
 
-use crate::{cluster::name_in, peer::{Fault, QueryError}};
+use crate::{
+    cluster::name_in,
+    peer::{Fault, QueryError},
+};
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_meta::{Catalogue, Command, Precondition, Volume, VolumeName};
 use holdfast_types::{NodeId, VolumeId};
@@ -37,7 +40,9 @@ pub(super) enum Refusal {
     Silent { node: String, cause: QueryError },
     #[error("node {node} cannot reach a majority of the replicas of {volume}, which are on {}", hosts.join(", "))]
     NoQuorum { node: String, volume: VolumeName, hosts: Vec<String> },
-    #[error("node {node} would not learn of {change}, because its metadata store hangs or is full ({fault})")]
+    #[error(
+        "node {node} would not learn of {change}, because its metadata store hangs or is full ({fault})"
+    )]
     HungStore { node: String, change: Change, fault: Fault },
     #[error(
         "a later request or a failover has chosen node {chosen} for the engine instead of {wanted}"
