@@ -18,12 +18,12 @@ pub(super) use settings::plan::check_placement;
 
 use super::{errors, preconditions, provisioning, stripes};
 use crate::{
-    cluster::{Cluster, PROPOSE_MAX},
+    cluster::{Cluster, PROPOSE_MAX, runner::Retry},
     context::NodeContext,
 };
 use holdfast_api::types::{CreateVolume, ErrorBody, Expect, ResizeVolume};
 use holdfast_meta::{Command, Volume, planner::PART_REPLICAS_MAX};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The timeout for the engine to apply a resize.
 const RESIZE_MAX: Duration = Duration::from_secs(30);
@@ -74,34 +74,14 @@ async fn wait_resized(cluster: &Cluster, volume: &Volume, size_bytes: u64) -> &'
     let Some(attached) = volume.attached else {
         return "the new size takes effect when the volume is attached";
     };
-    let deadline = PollDeadline::of(RESIZE_MAX);
-    loop {
+    let mut retry = Retry::every(POLL_INTERVAL).within(RESIZE_MAX);
+    while retry.next().await {
         let report = cluster.volume_report(attached.node, volume.id).await;
         let engine =
             report.as_ref().ok().and_then(|report| report.engine(volume.id.first_stripe()));
         if engine.is_some_and(|e| e.serving && e.size_bytes >= size_bytes) {
             return "NBD clients see the new size when they connect again";
         }
-        if !deadline.wait_for_next_poll().await {
-            return "the new size takes effect when the volume's engine is serving again";
-        }
     }
-}
-
-/// The deadline of a loop that polls another node.
-pub(super) struct PollDeadline {
-    began: Instant,
-    within: Duration,
-}
-
-impl PollDeadline {
-    pub(super) fn of(within: Duration) -> Self {
-        Self { began: Instant::now(), within }
-    }
-
-    /// Sleeps for one poll interval, and returns `false` if the deadline has passed.
-    pub(super) async fn wait_for_next_poll(&self) -> bool {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        self.began.elapsed() < self.within
-    }
+    "the new size takes effect when the volume's engine is serving again"
 }

@@ -159,17 +159,26 @@ fn add_load(evidence: &mut Evidence, catalogue: &Catalogue, node: NodeId, sample
             progress: rebuild_progress::to_api(rebuild.progress)?,
         })
     }));
-    evidence.neighbours.extend(sample.volumes.iter().filter_map(|volume| {
-        let record = catalogue.volume(volume.volume.volume())?;
-        Some(Neighbour {
-            shown_id: record.shown_id(),
-            attachment: record.current_attachment(),
-            volume: volume.volume.volume(),
-            name: name(volume.volume.volume())?,
-            engine: node,
-            shard: volume.shard,
-            iops: rate(volume.io.requests()),
-            bytes_per_s: rate(volume.io.bytes()),
-        })
-    }));
+    // The stripes of a volume that share a shard are one neighbour.
+    let mut loads = std::collections::BTreeMap::<_, (u64, u64)>::new();
+    for stripe in &sample.volumes {
+        let (requests, bytes) = loads.entry((stripe.volume.volume(), stripe.shard)).or_default();
+        *requests = requests.saturating_add(stripe.io.requests());
+        *bytes = bytes.saturating_add(stripe.io.bytes());
+    }
+    evidence.neighbours.extend(loads.into_iter().filter_map(
+        |((volume, shard), (requests, bytes))| {
+            let record = catalogue.volume(volume)?;
+            Some(Neighbour {
+                shown_id: record.shown_id(),
+                attachment: record.current_attachment(),
+                volume,
+                name: name(volume)?,
+                engine: node,
+                shard,
+                iops: rate(requests),
+                bytes_per_s: rate(bytes),
+            })
+        },
+    ));
 }
