@@ -185,7 +185,11 @@ pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
             network.listen
         ));
     }
-    let is_compute = settings.role != NodeRoleArg::Storage;
+    let is_compute = matches!(settings.role, NodeRoleArg::Compute | NodeRoleArg::Restricted);
+    let is_tie_breaker = settings.role == NodeRoleArg::TieBreaker;
+    if is_tie_breaker && !settings.disks.disk.is_empty() {
+        return usage("a tie-breaker has no disks; remove --disk or --role".to_owned());
+    }
     if is_compute && !settings.disks.disk.is_empty() {
         return usage("a compute node has no disks; remove --disk or --role".to_owned());
     }
@@ -196,6 +200,7 @@ pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
     }
     let level_policy = LevelPolicy::from(settings.level.feature_level);
     let mut placement = settings.placement.config();
+    placement.is_tie_breaker = is_tie_breaker;
     if is_compute && level_policy == LevelPolicy::Manual {
         placement.tags.extend(MANUAL_LEVEL_TAG.parse::<Tag>());
     }

@@ -231,8 +231,15 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         Command::Cluster(ClusterCommand::Export { file, api }) => {
             commands::export(file.as_deref(), &api).await
         }
-        Command::Cluster(ClusterCommand::Defaults { min_replicas, trash, overcommit, call }) => {
-            commands::defaults(min_replicas, trash, overcommit, &call.api, call.output).await
+        Command::Cluster(ClusterCommand::Defaults {
+            replicas,
+            min_replicas,
+            trash,
+            overcommit,
+            call,
+        }) => {
+            commands::defaults((replicas, min_replicas), trash, overcommit, &call.api, call.output)
+                .await
         }
         Command::Cluster(ClusterCommand::RaiseLevel { without, call }) => {
             commands::raise_level(without, &call.api, call.output).await

@@ -75,7 +75,11 @@ impl Command {
             {
                 FeatureLevel::V8
             }
-            Self::Trash(
+            Self::Provisioning(
+                crate::ProvisioningChange::DefaultReplicas(_)
+                | crate::ProvisioningChange::TieBreaker(..),
+            )
+            | Self::Trash(
                 TrashChange::GiveWay(_) | TrashChange::SetTerm(..) | TrashChange::Spare(..),
             ) => FeatureLevel::V9,
             Self::ChangeSettings { patch, .. } => FeatureLevel::V9.max(patch.level()),

@@ -1,19 +1,23 @@
-//! The placement of new volumes by the [planner], and the questions about placement
-//! that the catalogue can answer alone.
+//! Puts questions about placement to the [planner], and words its answers in the catalogue's terms.
+
+mod fit;
+mod obstacle;
+#[cfg(test)]
+mod tests;
+
+pub use fit::{Capacity, Fit, Need, Room, margin_bytes, reservable_share};
+pub use obstacle::Obstacle;
 
 use crate::{
-    Catalogue, FillLimits, Fullness, PartRef, PlacementRules, Rejected, ReplicaMember,
+    Catalogue, FillLimits, Fullness, Node, PartRef, PlacementRules, Rejected, ReplicaMember,
     SchedulingState, StripeRef, Tag, Volume, ZonePolicy,
     catalogue::check_numbers,
-    planner::{self, PartAt, Planner, Rule, Stage},
+    planner::{self, Admission, Blocked, PartAt, Planner, Refusal, Replica, ReplicaState, Rule},
     repair_controller::{Adapter, ObservedState},
-    tag::listed,
 };
+use fit::new_volume;
 use holdfast_types::{DiskId, NodeId, ReplicaId};
 use std::collections::BTreeSet;
-
-/// The maximum number of zones that an error message lists.
-const NAMED_MAX: usize = 5;
 
 /// The placement requirements of a volume.
 #[derive(Clone, Copy, Debug)]
@@ -54,20 +58,30 @@ pub fn place_volume(
 ) -> Result<Vec<Vec<ReplicaMember>>, Rejected> {
     check(catalogue, request, usable)?;
     check_numbers(request.replicas, 1)?;
-    let (mut adapter, mut cluster) = Adapter::new(catalogue, observed, limits, usable);
+    let (mut adapter, cluster) = Adapter::new(catalogue, observed, limits, &unless(usable));
+    plan_volume(catalogue, &mut adapter, cluster, (request, count), wishes).map_err(|blocked| {
+        Obstacle::new(catalogue, &adapter, (request.replicas, request.rules), blocked).into()
+    })
+}
+
+fn plan_volume<'a>(
+    catalogue: &'a Catalogue,
+    adapter: &mut Adapter<'a>,
+    mut cluster: planner::Cluster,
+    (request, count): (PlacementRequest<'_>, u8),
+    wishes: Wishes<'_>,
+) -> Result<Vec<Vec<ReplicaMember>>, Blocked> {
     let settings = adapter.settings(request.replicas, request.size_bytes, request.rules, wishes);
     adapter.add_groups(&mut cluster, catalogue);
-    let index = cluster.volumes.len();
-    cluster.volumes.push(planner::Volume {
-        stage: Stage::New,
-        // Until the volume is attached, its group would move such a replica away again.
-        is_local_exempt: false,
-        stripes: vec![planner::Stripe::default(); count.into()],
-        ..settings
-    });
-    let layout = Planner::new(cluster).create(index).map_err(|refusal| {
-        Rejected::NoPlacement(format!("{refusal}; add a disk, or delete volumes"))
-    })?;
+    let (index, local) = (cluster.volumes.len(), settings.local);
+    cluster.volumes.push(new_volume(settings, count));
+    let mut layout = Planner::new(cluster.clone()).create(index)?;
+    // Rebalancing would take the stripes off a node that has room for only some of them.
+    let near = layout.iter().flatten().filter(|it| Some(cluster.drives[it.drive].node) == local);
+    if (1..layout.len()).contains(&near.count()) {
+        cluster.volumes[index].local = None;
+        layout = Planner::new(cluster).create(index)?;
+    }
     let member = |part: &PartAt| {
         let disk = adapter.disk(*part);
         ReplicaMember {
@@ -80,12 +94,6 @@ pub fn place_volume(
     let mut stripes: Vec<Vec<ReplicaMember>> =
         layout.iter().map(|parts| parts.iter().map(member).collect()).collect();
     let nodes = Vec::from_iter(stripes.iter().flatten().map(|it| it.node));
-    // Rebalancing would take the stripes off a node that has room for only some of them.
-    let near_stripes = nodes.iter().filter(|it| Some(**it) == wishes.near).count();
-    if (1..stripes.len()).contains(&near_stripes) {
-        let wishes = Wishes { near: None, ..wishes };
-        return place_volume(catalogue, (observed, limits), request, count, wishes, usable);
-    }
     // Each engine gives up its last member if the count is lowered, which must not scatter the stripes.
     for members in &mut stripes {
         members.sort_by_key(|copy| nodes.iter().position(|node| *node == copy.node));
@@ -93,26 +101,30 @@ pub fn place_volume(
     Ok(stripes)
 }
 
-/// The rules of spread groups and of locality that the volumes' replicas do not meet.
+/// The rules of spread groups and of locality that the volumes' replicas do not meet. Each comes with
+/// whether the volume shares a node although another node could keep it further from its group.
 #[must_use]
-pub fn unmet(catalogue: &Catalogue) -> Vec<(&Volume, Rule)> {
+pub fn unmet(catalogue: &Catalogue) -> Vec<(&Volume, Rule, bool)> {
     let has_wishes = |it: &&Volume| {
         it.is_provisioned() && (it.settings.keep_local || it.settings.spread_group.is_some())
     };
     let volumes = Vec::from_iter(catalogue.volumes().filter(has_wishes));
     let (mut adapter, mut cluster) =
-        Adapter::new(catalogue, &ObservedState::default(), FillLimits::default(), &|_| true);
+        Adapter::new(catalogue, &ObservedState::default(), FillLimits::default(), &|_| None);
     for &volume in &volumes {
         adapter.add_fixed(&mut cluster, catalogue, volume);
     }
-    let (planner, mut found) = (Planner::new(cluster), Vec::new());
+    let (mut planner, mut found) = (Planner::new(cluster), Vec::new());
     for (index, volume) in volumes.into_iter().enumerate() {
-        found.extend(planner.unmet(index).into_iter().map(|rule| (volume, rule)));
+        for rule in planner.unmet(index) {
+            found.push((volume, rule, rule == Rule::GroupNodes && planner.could_spread(index)));
+        }
     }
     found
 }
 
-/// Checks that enough nodes and zones have a `usable` disk with the requested tags.
+/// Checks that enough nodes and zones have a `usable` disk with the requested tags, whatever the volume's
+/// size. A usable disk counts even on a cordoned node, where the volume may already have a replica.
 ///
 /// # Errors
 /// There are too few. The error names a remedy.
@@ -122,39 +134,41 @@ pub fn check(
     usable: &dyn Fn(PartRef<'_>) -> bool,
 ) -> Result<(), Rejected> {
     let PlacementRequest { replicas, rules, .. } = request;
-    let fits = |disk: &PartRef<'_>| usable(*disk) && is_tagged(catalogue, rules, disk.id);
-    let nodes: BTreeSet<NodeId> =
-        catalogue.parts().filter(fits).map(|disk| disk.drive.node).collect();
-    let zones: BTreeSet<&str> = nodes.iter().map(|node| zone(catalogue, *node)).collect();
-    let wanted = usize::from(replicas);
-    let tagged = match rules.tags.is_empty() {
-        true => String::new(),
-        false => format!(" that is tagged {}", listed(&rules.tags)),
-    };
-    let have = nodes.len();
-    if rules.zones == ZonePolicy::Hard && zones.len() < wanted {
-        let named: Vec<&str> =
-            zones.iter().map(|zone| if zone.is_empty() { "none" } else { zone }).collect();
-        let more = if named.len() > NAMED_MAX { " …" } else { "" };
-        let named = named[..named.len().min(NAMED_MAX)].join(", ");
-        return Err(Rejected::NoPlacement(format!(
-            "{wanted} replicas in separate zones need {wanted} zones with a usable disk{tagged}, \
-             but the cluster has {} ({named}{more}); start nodes in other zones (--zone), ask for fewer \
-             replicas, or use soft zones",
-            zones.len()
-        )));
+    let unmeasured = ObservedState::default();
+    let (mut adapter, mut cluster) =
+        Adapter::new(catalogue, &unmeasured, FillLimits::default(), &unless(usable));
+    for node in cluster.nodes.iter_mut().filter(|it| it.admission == Admission::Cordoned) {
+        node.admission = Admission::Open;
     }
-    if have >= wanted {
-        return Ok(());
+    cluster.volumes.push(new_volume(adapter.settings(replicas, 0, rules, Wishes::default()), 1));
+    let created = Planner::new(cluster).create(0).map(drop);
+    created.map_err(|blocked| Obstacle::new(catalogue, &adapter, (replicas, rules), blocked).into())
+}
+
+/// The replicas that a node accepts.
+#[must_use]
+pub fn admission(node: &Node) -> Admission {
+    match node.scheduling_state {
+        _ if node.is_tie_breaker => Admission::TieBreaker,
+        SchedulingState::Full => Admission::Open,
+        SchedulingState::Cordoned => Admission::Cordoned,
+        SchedulingState::Draining => Admission::Closed,
     }
-    if tagged.is_empty() {
-        return Err(Rejected::TooFewNodes { have, wanted });
-    }
-    Err(Rejected::NoPlacement(format!(
-        "{wanted} replicas need {wanted} nodes with a usable disk{tagged}, but the cluster has {have} \
-         such nodes; tag others (holdfast disk tag, holdfast node tag), or ask for fewer replicas or other \
-         tags"
-    )))
+}
+
+/// Why a disk takes no replica, as far as the catalogue knows and if it `works`.
+pub(crate) fn closure(disk: PartRef<'_>, works: bool) -> Option<Refusal> {
+    let findings = [
+        (disk.drive.draining, Refusal::Draining),
+        (!works, Refusal::Unavailable),
+        (disk.fullness != Fullness::Normal, Refusal::Full),
+    ];
+    findings.into_iter().find(|it| it.0).map(|it| it.1)
+}
+
+/// Closes the disks that are not `usable`.
+fn unless(usable: &dyn Fn(PartRef<'_>) -> bool) -> impl Fn(PartRef<'_>) -> Option<Refusal> {
+    |disk| (!usable(disk)).then(|| closure(disk, true).unwrap_or(Refusal::Unavailable))
 }
 
 /// Whether a disk has the tags that `rules` ask for.
@@ -182,11 +196,8 @@ pub fn satisfies_rules(catalogue: &Catalogue, stripe: StripeRef<'_>) -> bool {
 /// replicas that it has, so it accepts one that moves `within_node`.
 #[must_use]
 pub fn accepts(catalogue: &Catalogue, disk: PartRef<'_>, within_node: bool) -> bool {
-    let scheduling_state = catalogue.scheduling_state(disk.drive.node);
-    (scheduling_state == SchedulingState::Full
-        || within_node && scheduling_state == SchedulingState::Cordoned)
-        && !disk.drive.draining
-        && disk.fullness == Fullness::Normal
+    catalogue.node(disk.drive.node).is_some_and(|node| admission(node).accepts(within_node))
+        && closure(disk, true).is_none()
 }
 
 /// Whether a disk can keep or receive one of the volume's replicas, as far as the catalogue knows.
@@ -201,60 +212,58 @@ pub fn is_open(catalogue: &Catalogue, stripe: StripeRef<'_>, disk: PartRef<'_>) 
     }
 }
 
-/// Explains why the volume's placement rules cannot be satisfied, with a remedy. Returns `None` if
-/// they can.
+/// Why a stripe cannot have all its replicas where its rules allow them, as far as the catalogue knows.
 #[must_use]
-pub fn obstacle(catalogue: &Catalogue, stripe: StripeRef<'_>) -> Option<String> {
-    let rules = &stripe.volume.settings.rules;
-    let open = |disk: PartRef<'_>| is_open(catalogue, stripe, disk);
-    let request = PlacementRequest {
-        replicas: stripe.wanted_replicas(),
-        size_bytes: stripe.volume.size_bytes,
-        rules,
-    };
-    let Err(refused) = check(catalogue, request, &open) else {
-        return limit_obstacle(catalogue, stripe, &|_| false);
-    };
-    let full = catalogue.drives().filter(|it| catalogue.drive_fullness(it.id) != Fullness::Normal);
-    let full = full.filter(|drive| !drive.parts().any(open)).count();
-    Some(match full {
-        0 => refused.to_string(),
-        full => format!("{refused}; {full} disks are too full for a new replica"),
-    })
+pub fn obstacle(catalogue: &Catalogue, stripe: StripeRef<'_>) -> Option<Obstacle> {
+    let unmeasured = || (ObservedState::default(), FillLimits::default());
+    observed_obstacle(catalogue, stripe, &|_| false, &|_| true, unmeasured)
 }
 
-/// Explains that only the limit on overcommitment keeps a stripe from having all its replicas, if
-/// those that are down do not return.
+/// Like [`obstacle`], for the disks that work and the space that `measure` returns. It also says what
+/// would keep the replicas that are down from being replaced, if that is a lack of room.
 #[must_use]
-pub fn limit_obstacle(
+pub fn observed_obstacle(
     catalogue: &Catalogue,
     stripe: StripeRef<'_>,
     is_down: &dyn Fn(&ReplicaMember) -> bool,
-) -> Option<String> {
-    let volume = stripe.volume;
-    let percent = catalogue.overcommit_percent().filter(|_| volume.is_provisioned())?;
-    let size_bytes = volume.replica_bytes();
-    let request = PlacementRequest {
-        replicas: stripe.wanted_replicas(),
-        size_bytes,
-        rules: &volume.settings.rules,
+    works: &dyn Fn(PartRef<'_>) -> bool,
+    measure: impl FnOnce() -> (ObservedState, FillLimits),
+) -> Option<Obstacle> {
+    let staying = || stripe.set.all().filter(|it| !catalogue.is_leaving(it));
+    let wanted = stripe.wanted_replicas();
+    // Most volumes lack nothing, and a list of them must not cost a run of the planner for each.
+    if stripe.set.members.len() == usize::from(wanted)
+        && staying().filter(|it| !is_down(it)).count() == stripe.set.all().count()
+        && satisfies_rules(catalogue, stripe)
+    {
+        return None;
+    }
+    let (observed, limits) = measure();
+    let (mut adapter, mut cluster) =
+        Adapter::new(catalogue, &observed, limits, &|disk| closure(disk, works(disk)));
+    adapter.add_measured(&mut cluster, catalogue, &observed, stripe.volume);
+    let at = adapter.stripe(stripe.id)?;
+    (cluster.moves_within_nodes, cluster.volumes[0].replicas) = (true, wanted.into());
+    let complete = |is_gone: &dyn Fn(&ReplicaMember) -> bool| {
+        let replica = |copy: &ReplicaMember| {
+            // A move that the planner has begun can be cancelled, unlike a drain.
+            let stays = catalogue.part(copy.disk).is_some_and(|it| is_open(catalogue, stripe, it))
+                || !catalogue.is_leaving(copy);
+            let state = match stays && !is_gone(copy) {
+                true => ReplicaState::Staying,
+                false => ReplicaState::Leaving,
+            };
+            Some(Replica { part: adapter.part(copy.disk)?, state })
+        };
+        let mut cluster = cluster.clone();
+        cluster.volumes[0].stripes[at.stripe].replicas =
+            stripe.set.all().filter_map(replica).collect();
+        let blocked = Planner::new(cluster).complete(at).err()?;
+        Some(Obstacle::new(catalogue, &adapter, (wanted, &stripe.volume.settings.rules), blocked))
     };
-    let open = |disk: PartRef<'_>| {
-        is_open(catalogue, stripe, disk)
-            && !stripe.set.all().any(|it| it.node == disk.drive.node && is_down(it))
-    };
-    let allowed = |disk: PartRef<'_>| {
-        open(disk)
-            && (stripe.set.all().any(|it| it.disk.drive() == disk.id.drive())
-                || catalogue.provisionable_bytes(disk.drive).is_none_or(|it| it >= size_bytes))
-    };
-    check(catalogue, request, &allowed).err()?;
-    check(catalogue, request, &open).ok()?;
-    Some(format!(
-        "the limit on overcommitment of {percent} % lets no further disk take a replica of {}; add \
-         a disk, delete volumes, or raise the limit",
-        holdfast_types::size::show(size_bytes)
-    ))
+    complete(&|_| false).or_else(|| {
+        complete(is_down).filter(|it| it.nearest().is_some_and(Refusal::is_lack_of_room))
+    })
 }
 
 /// The replicas that should leave the volume: those being replaced and, if there are too many, the

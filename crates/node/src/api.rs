@@ -4,6 +4,7 @@
 pub(crate) mod attach;
 mod auth;
 mod backups;
+mod capacity;
 mod clocks;
 mod creation;
 mod data_loss;
@@ -20,6 +21,7 @@ mod fixtures;
 mod formation;
 mod from_peer;
 mod grants;
+mod growth;
 mod labels;
 mod moves;
 mod node_service;
@@ -58,9 +60,9 @@ use holdfast_api::{
     Caller, ClusterApi, HealthApi, ServiceFuture,
     operation::Needs,
     types::{
-        CallerStatus, Changed, ClusterExport, ErrorBody, ErrorCode, Event, FeatureLevelStatus,
-        MovePlan, RaiseLevel, RebalanceCluster, SetDefaults, Status, Version, VolumeDefaults,
-        WrappingKeys,
+        CallerStatus, Capacity, CapacityQuery, Changed, ClusterExport, ErrorBody, ErrorCode, Event,
+        FeatureLevelStatus, MovePlan, RaiseLevel, RebalanceCluster, SetDefaults, Status, Version,
+        VolumeDefaults, WrappingKeys,
     },
 };
 use holdfast_io::net::Address;
@@ -207,6 +209,10 @@ impl ClusterApi for ApiService {
 
     fn wrapping_keys(&self) -> ServiceFuture<'_, WrappingKeys> {
         Box::pin(async { Ok(wrapping_keys::status(&self.context.security).await) })
+    }
+
+    fn capacity(&self, volumes: CapacityQuery) -> ServiceFuture<'_, Capacity> {
+        Box::pin(capacity::show(&self.context, volumes))
     }
 
     fn defaults(&self) -> ServiceFuture<'_, VolumeDefaults> {

@@ -34,6 +34,7 @@ pub(crate) use broken_paths::BrokenPaths;
 pub(crate) use clocks::Reading;
 pub(crate) use queries::{REPORT_MAX, SILENT_MS};
 pub(crate) use reports::{SCOPE_VOLUMES_MAX, Scope};
+pub(crate) use room::RoomFacts;
 pub(crate) use snapshot_queries::SnapshotCallError;
 pub(crate) use start::Stage;
 pub(crate) use states::{Fitness, NodeStates};

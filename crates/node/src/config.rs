@@ -175,6 +175,8 @@ pub struct WalLayout {
 /// The settings for replica placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementConfig {
+    /// The node votes in the metadata group, and gets no replicas.
+    pub is_tie_breaker: bool,
     /// The node's placement tags.
     pub tags: Tags,
     /// The additional tags of each disk, by path.
@@ -188,7 +190,13 @@ pub struct PlacementConfig {
 impl Default for PlacementConfig {
     fn default() -> Self {
         let (tags, disk_tags) = (Tags::new(), BTreeMap::new());
-        Self { tags, disk_tags, fill_limits: FillLimits::default(), balance: true }
+        Self {
+            tags,
+            disk_tags,
+            fill_limits: FillLimits::default(),
+            balance: true,
+            is_tie_breaker: false,
+        }
     }
 }
 
@@ -267,6 +275,10 @@ impl Config {
     pub fn disks(&self) -> Vec<DiskConfig> {
         match self.disks.is_empty() {
             _ if self.is_compute => Vec::new(),
+            // A former storage node keeps its disk open, because it may still have replicas.
+            true if self.placement.is_tie_breaker && !self.data_dir.join("disk").exists() => {
+                Vec::new()
+            }
             true => vec![DiskConfig { path: self.data_dir.join("disk"), capacity_bytes: None }],
             false => self.disks.clone(),
         }

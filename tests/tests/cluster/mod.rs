@@ -39,6 +39,7 @@ mod spread_groups;
 mod stale;
 mod starting;
 mod successor;
+mod tie_breakers;
 pub(crate) mod top;
 mod two_histories;
 mod upgrade;

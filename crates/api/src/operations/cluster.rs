@@ -2,11 +2,11 @@
 
 use crate::{
     Caller,
-    operation::{Json, PageKey, Pages, Route, Since, operations},
+    operation::{Call, Json, PageKey, Pages, Query, Route, Since, encode_query, operations},
     types::{
-        ClusterExport, Event, MovePlan, RebalanceCluster,
+        ClusterExport, ErrorBody, Event, MovePlan, RebalanceCluster,
         Role::{self, Operator, User, Viewer},
-        Status, Version,
+        Status, Version, ZoneRule,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -56,6 +56,12 @@ operations! {
         = Route::get("/v1/wrapping-keys").diagnostic().id("test_wrapping_keys"),
         within 10 s, depends on [];
 
+    /// Returns the room for new volumes with the given settings. It counts the space that the trash
+    /// would give up, and assumes that a volume may start degraded.
+    fn capacity(query volumes: CapacityQuery) -> Json<Capacity>
+        = Route::get("/v1/capacity").id("show_capacity").roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
+
     /// Returns the defaults for creating and deleting volumes.
     fn defaults() -> Json<VolumeDefaults>
         = Route::get("/v1/cluster/defaults").id("show_defaults").roles(&[Viewer, Operator]),
@@ -67,10 +73,62 @@ operations! {
         within 30 s, depends on [Metadata];
 }
 
+/// The settings of the volumes that `GET /v1/capacity` is about. Each has the default of a new volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields, default)]
+pub struct CapacityQuery {
+    /// The number of replicas.
+    pub replicas: Option<u8>,
+    /// The fewest replicas with which a volume may start.
+    pub min_replicas: Option<u8>,
+    /// The number of stripes.
+    pub stripes: Option<u8>,
+    /// The tags that the disks must have, separated by commas.
+    pub tags: Option<String>,
+    /// Whether replicas must be in different zones.
+    #[cfg_attr(test, param(inline))]
+    pub zones: Option<ZoneRule>,
+    /// Whether the space is reserved.
+    pub reserve: Option<bool>,
+}
+
+impl Query for CapacityQuery {
+    type Value = Self;
+
+    fn encode(volumes: Self) -> String {
+        encode_query(&volumes)
+    }
+
+    fn decode(call: &Call<'_>) -> Result<Self, ErrorBody> {
+        call.query("give replicas=, min_replicas=, stripes=, tags=, zones=, reserve= or nothing")
+    }
+
+    #[cfg(test)]
+    fn describe(description: &mut crate::document::Description) {
+        description.query::<Self>();
+    }
+}
+
+/// The room for new volumes of one kind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Capacity {
+    /// The data that they can hold together.
+    pub available_bytes: u64,
+    /// The size of the largest one, if a reservation or the limit on overcommitment bounds it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub largest_bytes: Option<u64>,
+}
+
 /// The settings that apply where the creation or the deletion of a volume leaves them out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct VolumeDefaults {
+    /// The number of replicas. If it is absent, a volume gets 3, or one for each node that holds replicas
+    /// if those are fewer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u8>,
     /// The `min_replicas` of a volume with three or more replicas: 1 or 2. It starts as 2, or as 1
     /// if the cluster was formed before release 0.7.
     pub min_replicas: u8,
@@ -90,6 +148,10 @@ pub struct VolumeDefaults {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct SetDefaults {
+    /// The number of replicas of a new volume: 1 to 7, or zero to let it follow the size of the cluster.
+    /// It needs feature level 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u8>,
     /// The `min_replicas` of a new volume with three or more replicas: 1 or 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_replicas: Option<u8>,

@@ -112,6 +112,9 @@ pub struct NodeStatus {
     /// Whether it is a compute node that can reach only the volumes that are attached to it.
     #[serde(default)]
     pub restricted: bool,
+    /// Whether it is a tie-breaker, which votes and gets no replicas.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tie_breaker: bool,
     /// The node's scheduling state.
     #[serde(default)]
     pub duty: NodeDuty,

@@ -37,6 +37,10 @@ pub(crate) enum ClusterCommand {
     ///
     /// Existing volumes do not change. Use `holdfast volume replicas` for them.
     Defaults {
+        /// Number of replicas of a new volume. With auto, it is 3, or the number of nodes that hold
+        /// replicas if that is smaller.
+        #[arg(long, value_name = "N|auto", value_parser = super::placement::default_replicas)]
+        replicas: Option<u8>,
         /// Number of replicas that must store a write before it is acknowledged, in volumes with
         /// three or more replicas: 1 or 2.
         #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=2))]

@@ -172,6 +172,8 @@ pub(crate) struct NetworkArgs {
 pub(crate) enum NodeRoleArg {
     /// hold replicas and metadata, and use volumes.
     Storage,
+    /// hold metadata and vote, but hold no replicas.
+    TieBreaker,
     /// only use volumes.
     Compute,
     /// only use the volumes that are attached to it, and hold no secret of the cluster.

@@ -52,6 +52,7 @@ impl PlacementArgs {
             disk_tags.entry(path).or_default().insert(tag);
         }
         PlacementConfig {
+            is_tie_breaker: false,
             tags: self.tag.iter().cloned().collect(),
             disk_tags,
             fill_limits: FillLimits { nearly_full: self.nearly_full, full: self.full },
@@ -150,6 +151,15 @@ pub(super) fn group_name(text: &str) -> Result<String, &'static str> {
         false => {
             Err("use 1 to 63 of a-z, A-Z, 0-9, '-', '_' and '.', beginning with a letter or digit")
         }
+    }
+}
+
+/// Parses the default number of replicas. Zero stands for auto.
+pub(super) fn default_replicas(text: &str) -> Result<u8, String> {
+    match text.parse() {
+        _ if text == "auto" => Ok(0),
+        Ok(count @ 1..=7) => Ok(count),
+        _ => Err("give a number from 1 to 7, or auto".to_owned()),
     }
 }
 

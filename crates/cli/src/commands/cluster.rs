@@ -42,7 +42,7 @@ pub(super) fn write_output(file: Option<&Path>, text: &str) -> Result<ExitCode, 
 
 /// Shows the defaults for volumes, after setting those that are given.
 pub(crate) async fn defaults(
-    min_replicas: Option<u8>,
+    (replicas, min_replicas): (Option<u8>, Option<u8>),
     trash_s: Option<u64>,
     overcommit_percent: Option<u32>,
     api: &ApiArgs,
@@ -53,13 +53,16 @@ pub(crate) async fn defaults(
         // A node of an earlier release would ignore the field.
         client.deleted_volumes().await.map_err(super::deletion::needs_trash)?;
     }
-    let set = SetDefaults { min_replicas, trash_s, overcommit_percent };
+    let set = SetDefaults { replicas, min_replicas, trash_s, overcommit_percent };
     let defaults = match set == SetDefaults::default() {
         true => client.defaults().await?,
         false => client.set_defaults(&set).await?,
     };
     if overcommit_percent.is_some_and(|it| it != defaults.overcommit_percent.unwrap_or(0)) {
         return Err("the node has ignored --overcommit; upgrade it first".to_owned().into());
+    }
+    if replicas.is_some_and(|it| it != defaults.replicas.unwrap_or(0)) {
+        return Err("the node has ignored --replicas; upgrade it first".to_owned().into());
     }
     show(&defaults, output, |it: &VolumeDefaults| {
         let trash = match it.trash_s {
@@ -72,8 +75,11 @@ pub(crate) async fn defaults(
         let limit = it.overcommit_percent.map_or_else(String::new, |percent| {
             format!("each disk takes replicas of up to {percent} % of its capacity\n")
         });
+        let count = it
+            .replicas
+            .map_or_else(String::new, |it| format!("new volumes get a replica count of {it}\n"));
         format!(
-            "new volumes with three or more replicas get a minimum of {}\n{trash}{limit}",
+            "new volumes with three or more replicas get a minimum of {}\n{trash}{limit}{count}",
             it.min_replicas
         )
     })?;

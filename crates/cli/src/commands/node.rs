@@ -255,8 +255,10 @@ fn state(node: &NodeStatus) -> String {
         true => "online, metadata fault",
         false => "offline",
     };
+    let online =
+        if node.tie_breaker { format!("{online}, tie-breaker") } else { online.to_owned() };
     match node.duty {
-        NodeDuty::Full => online.to_owned(),
+        NodeDuty::Full => online,
         NodeDuty::Cordoned => format!("{online}, cordoned"),
         NodeDuty::Draining => format!("{online}, draining"),
     }
@@ -270,6 +272,7 @@ mod tests {
         let text = String::new;
         NodeStatus {
             compute: false,
+            tie_breaker: false,
             restricted: false,
             id: text(),
             name: "n".to_owned(),

@@ -298,14 +298,15 @@ impl Controller for ControllerService {
                 .and_then(|usage| self.check_usable(&[usage], &parameters.context))
                 .is_ok()
         });
-        let status = self.client.status().await.map_err(|error| of_api(&error))?;
+        let nodes = self.client.nodes().await.map_err(|error| of_api(&error))?;
         // All members report the same capacity. A node whose driver has registered before it joined
         // the cluster reports none.
         let node = asked.accessible_topology.as_ref().and_then(topology::node);
-        let is_member = node.is_none_or(|name| status.nodes.iter().any(|it| it.name == *name));
-        let available = capacity::available_bytes(&status.nodes, &status.disks, &parameters);
-        let largest = capacity::largest_bytes(&status.nodes, &status.disks, &parameters);
-        let (available, largest) = if usable && is_member { (available, largest) } else { (0, 0) };
+        let is_member = node.is_none_or(|name| nodes.iter().any(|it| it.name == *name));
+        let (available, largest) = match usable && is_member {
+            true => capacity::of(&self.client, parameters).await.map_err(|error| of_api(&error))?,
+            false => (0, 0),
+        };
         Ok(Response::new(proto::GetCapacityResponse {
             available_capacity: available.cast_signed(),
             maximum_volume_size: Some(largest.cast_signed()),

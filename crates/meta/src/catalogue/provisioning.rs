@@ -2,7 +2,7 @@
 
 use super::{Catalogue, IndexKey};
 use crate::{CommandOutcome, Drive, LifecyclePhase, Rejected, StripeRef, Tag, Volume};
-use holdfast_types::{DiskId, DriveId, VolumeId, size};
+use holdfast_types::{DiskId, DriveId, NodeId, VolumeId, size};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,6 +15,10 @@ pub enum ProvisioningChange {
     Reserve(VolumeId, bool),
     /// Sets [`Catalogue::overcommit_percent`].
     Overcommit(Option<u32>),
+    /// Sets [`Catalogue::default_replicas`]. It needs feature level 9.
+    DefaultReplicas(Option<u8>),
+    /// Sets [`Node::is_tie_breaker`](crate::Node::is_tie_breaker). It needs feature level 9.
+    TieBreaker(NodeId, bool),
 }
 
 impl Volume {
@@ -79,6 +83,18 @@ impl Catalogue {
         self.cluster.overcommit_percent
     }
 
+    /// The number of replicas of a new volume that names none, if an operator has chosen it.
+    #[must_use]
+    pub fn default_replicas(&self) -> Option<u8> {
+        self.cluster.default_replicas
+    }
+
+    /// The number of nodes whose role lets them hold replicas.
+    #[must_use]
+    pub fn replica_node_count(&self) -> usize {
+        self.storage_nodes().filter(|it| !it.is_tie_breaker).count()
+    }
+
     /// The size that the limit on overcommitment still allows on a drive, if there is a limit.
     #[must_use]
     pub fn provisionable_bytes(&self, drive: &Drive) -> Option<u64> {
@@ -113,29 +129,6 @@ impl Catalogue {
         Ok(())
     }
 
-    /// Checks a clone against the limit on overcommitment, before its snapshot exists.
-    ///
-    /// # Errors
-    /// Too few of the drives of `source` could take a first replica of `clone`.
-    pub fn check_overcommit_of_clone(
-        &self,
-        source: &Volume,
-        clone: &crate::VolumeSummary,
-    ) -> Result<(), Rejected> {
-        let copy =
-            Volume { name: clone.name.clone(), size_bytes: clone.size_bytes, ..source.clone() };
-        let bytes = copy.replica_bytes();
-        let has_room = |it: &&crate::ReplicaMember| {
-            let left = self.drive(it.disk.drive()).and_then(|it| self.provisionable_bytes(it));
-            left.is_none_or(|left| left >= bytes)
-        };
-        let voters = &source.lowest_stripe().set.members;
-        // A clone with fewer replicas than its source avoids the drives that are short.
-        let can_choose = usize::from(clone.replicas) < voters.len()
-            && voters.iter().filter(has_room).count() >= usize::from(clone.replicas);
-        if can_choose { Ok(()) } else { self.check_overcommit(&copy, bytes) }
-    }
-
     pub(super) fn change_provisioning(
         &mut self,
         change: &ProvisioningChange,
@@ -146,6 +139,15 @@ impl Catalogue {
             }
             ProvisioningChange::Reserve(id, reserve) => {
                 self.set(*id, |it| it.reserve = Some(*reserve))
+            }
+            ProvisioningChange::DefaultReplicas(replicas) => {
+                replicas.map(|it| super::check_numbers(it, 1)).transpose()?;
+                self.cluster_mut().default_replicas = *replicas;
+                Ok(CommandOutcome::Done)
+            }
+            ProvisioningChange::TieBreaker(node, is_tie_breaker) => {
+                self.update_node(*node, |it| it.is_tie_breaker = *is_tie_breaker)?;
+                Ok(CommandOutcome::Done)
             }
             ProvisioningChange::Overcommit(percent) => {
                 self.cluster_mut().overcommit_percent = *percent;

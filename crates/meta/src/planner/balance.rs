@@ -77,7 +77,7 @@ impl Planner {
         let drive = &self.cluster.drives[index];
         self.is_available(index)
             && drive.is_open()
-            && self.cluster.nodes[drive.node].admission != Admission::Closed
+            && self.cluster.nodes[drive.node].admission.accepts(true)
     }
 
     fn mean(&self, volume: VolumeIndex) -> u32 {
@@ -218,7 +218,11 @@ impl Planner {
             let (needed, change) = (self.needed_bytes(at, offer.part), offer.cost - now);
             let fill = self.fill(drive, needed);
             let helps = match logged {
-                Some(_) if stays_apart && change[Rule::GroupNodes] > 0 => false,
+                Some(_)
+                    if stays_apart && change[Rule::UsedNodes].max(change[Rule::GroupNodes]) > 0 =>
+                {
+                    false
+                }
                 Some(logged) => self.has_space(offer.part, needed.saturating_add(logged)),
                 None => drive != from.drive && change.is_harmless(),
             };

@@ -172,8 +172,9 @@ impl Planner {
             nodes.extend(self.vacant_nodes(vacancies, at, |_| true));
         } else if breaks(Rule::Zones) || breaks(Rule::GroupZones) {
             nodes.extend(self.vacant_nodes(vacancies, at, |zone| {
-                (self.replicas_in_zone(at, zone), self.fellows_in_zone(at.volume, zone))
-                    < (now[Rule::Zones], now[Rule::GroupZones])
+                let fellows = self.fellows_in_zone(at.volume, zone);
+                (self.replicas_in_zone(at, zone), fellows.in_use, fellows.all)
+                    < (now[Rule::Zones], now[Rule::UsedZones], now[Rule::GroupZones])
             }));
         }
         nodes
@@ -215,7 +216,9 @@ impl Planner {
         let volume = &self.cluster.volumes[volume];
         match rule {
             Rule::Constraints => Some(MoveReason::Rules),
-            Rule::GroupNodes | Rule::GroupZones => Some(MoveReason::Group),
+            Rule::UsedNodes | Rule::UsedZones | Rule::GroupNodes | Rule::GroupZones => {
+                Some(MoveReason::Group)
+            }
             Rule::Locality => Some(MoveReason::Near),
             Rule::Zones if volume.balancing != Balancing::Off => Some(MoveReason::Zone),
             _ if !volume.is_worth_arranging() => None,
@@ -422,7 +425,13 @@ impl Planner {
         self.occupy(step.to);
     }
 
-    fn relocate(&mut self, stripe: StripeAt, from: PartAt, to: PartAt, why: MoveReason) -> Move {
+    pub(super) fn relocate(
+        &mut self,
+        stripe: StripeAt,
+        from: PartAt,
+        to: PartAt,
+        why: MoveReason,
+    ) -> Move {
         let freed_bytes = self.lift(stripe, from);
         Move { stripe, from, to, bytes: self.lower(stripe, from, to), freed_bytes, why }
     }

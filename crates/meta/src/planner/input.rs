@@ -1,7 +1,7 @@
 //! The planner's description of a cluster. Its items refer to each other by position, and the
 //! earlier of two equal drives is chosen.
 
-use super::DiskUtilization;
+use super::{DiskUtilization, Refusal};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A position in [`Cluster::nodes`].
@@ -71,8 +71,18 @@ pub enum Admission {
     Open,
     /// Only replacements for its own replicas.
     Cordoned,
-    /// None.
+    /// None, because it is being drained.
     Closed,
+    /// None, because of its role.
+    TieBreaker,
+}
+
+impl Admission {
+    /// Whether the node takes a new replica, or one that moves `within_node`.
+    #[must_use]
+    pub fn accepts(self, within_node: bool) -> bool {
+        self == Self::Open || within_node && self == Self::Cordoned
+    }
 }
 
 /// A device or directory, whose parts share its space.
@@ -103,7 +113,7 @@ pub struct Drive {
 }
 
 impl Drive {
-    pub(super) fn space(&self) -> Option<DiskUtilization> {
+    pub(crate) fn space(&self) -> Option<DiskUtilization> {
         self.parts.iter().filter_map(|part| part.space).max_by_key(|space| space.free_bytes)
     }
 
@@ -118,15 +128,15 @@ impl Drive {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        !self.is_stalled && self.parts.iter().any(|part| part.is_open)
+        !self.is_stalled && self.parts.iter().any(|part| part.closure.is_none())
     }
 }
 
 /// The share of a drive that one thread and one log serve.
 #[derive(Clone, Debug, Default)]
 pub struct Part {
-    /// It works, and is neither draining nor nearly full.
-    pub is_open: bool,
+    /// Why it takes no replica: it is draining, unavailable or nearly full.
+    pub closure: Option<Refusal>,
     /// It has reached the limit at which replicas move away.
     pub is_full: bool,
     /// The used bytes of the whole drive and the bytes that this part can still use, if measured.
@@ -152,6 +162,8 @@ pub struct Volume {
     pub has_hard_zones: bool,
     /// Its spread group, whose members avoid each other's nodes and zones.
     pub group: Option<GroupIndex>,
+    /// It is attached, so it comes before the idle members of its group.
+    pub is_in_use: bool,
     /// The node that should have a replica of each stripe.
     pub local: Option<NodeIndex>,
     /// Its replica on that node need not avoid its spread group.

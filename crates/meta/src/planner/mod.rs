@@ -1,6 +1,6 @@
 //! The planner, which chooses the place of every new or moved replica (ADR 0110).
 //!
-//! It performs no I/O and does not know the catalogue. `rules` says where a replica may go, and ranks
+//! It performs no I/O and does not know the catalogue. `refusal` says where a replica may go, and `rules` ranks
 //! those places. Every decision is entered in the planner's copy of the [`Cluster`], so each later
 //! decision counts it, like the rebuilds that were in flight before.
 //!
@@ -10,21 +10,26 @@
 //! | Repair or drain | [`Planner::book`], then [`Planner::destination`] and [`Planner::begin`] |
 //! | Correct layouts and balance drives | [`Planner::improve`], or [`Planner::settle`] for a preview |
 //! | Report the rules that cannot be met | [`Planner::settle`], then [`Planner::unmet`] |
+//! | Say why a replica has no place | [`Planner::explain`] or [`Planner::complete`] |
+//! | Try a resize or a clone | [`Planner::grow`] or [`Planner::put_beside`] |
 
 mod balance;
 mod correct;
 mod input;
 mod place;
+mod refusal;
 mod rules;
 mod space;
 #[cfg(test)]
 pub(crate) mod tests;
+mod trial;
 mod vacancies;
 
 pub use correct::{Move, MoveReason};
 pub use input::*;
 pub use place::Booking;
-pub use rules::{PART_REPLICAS_MAX, Refusal, Rule};
+pub use refusal::{Blocked, PART_REPLICAS_MAX, Refusal};
+pub use rules::Rule;
 pub use space::DiskUtilization;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,11 +50,19 @@ pub struct Planner {
     pools: Vec<Pool>,
     /// The index of each volume's pool.
     pool_of: Vec<usize>,
-    group_nodes: BTreeMap<(GroupIndex, NodeIndex), i64>,
-    group_zones: BTreeMap<(GroupIndex, ZoneIndex), i64>,
+    group_nodes: BTreeMap<(GroupIndex, NodeIndex), Fellows>,
+    group_zones: BTreeMap<(GroupIndex, ZoneIndex), Fellows>,
     bookings: BTreeMap<StripeAt, Booking>,
     /// The stripes that have begun a move in this pass.
     moving: BTreeSet<StripeAt>,
+}
+
+/// The replicas of a spread group on a node or in a zone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Fellows {
+    /// Those of the members that are in use.
+    in_use: i64,
+    all: i64,
 }
 
 /// The drives that have a set of tags.
@@ -74,7 +87,7 @@ impl Pool {
                 pool.space.used_bytes = pool.space.used_bytes.saturating_add(space.used_bytes);
                 pool.space.free_bytes = pool.space.free_bytes.saturating_add(space.free_bytes);
             }
-            if is_tagged && drive.is_open() && node.admission != Admission::Closed {
+            if is_tagged && drive.is_open() && node.admission.accepts(true) {
                 pool.zones.entry(node.zone).or_default().insert(drive.node);
                 pool.largest_bytes = pool.largest_bytes.max(drive.bytes_at(drive.full_percent));
             }
@@ -279,9 +292,13 @@ impl Planner {
     }
 
     fn count_in_group(&mut self, volume: VolumeIndex, part: PartAt, sign: i64) {
-        if let Some(group) = self.cluster.volumes[volume].group {
-            *self.group_nodes.entry((group, self.node(part))).or_default() += sign;
-            *self.group_zones.entry((group, self.zone(part))).or_default() += sign;
+        let (node, zone, volume) =
+            (self.node(part), self.zone(part), &self.cluster.volumes[volume]);
+        let Some(group) = volume.group else { return };
+        let on_node = self.group_nodes.entry((group, node)).or_default();
+        for fellows in [on_node, self.group_zones.entry((group, zone)).or_default()] {
+            fellows.all += sign;
+            fellows.in_use += sign * i64::from(volume.is_in_use);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Places the replicas that do not exist yet: those of a new volume, a repair or a drain.
 
 use super::{
-    PartAt, Planner, Refusal, Replica, ReplicaState, StripeAt, VolumeIndex, rules::Cost,
+    Blocked, PartAt, Planner, Replica, ReplicaState, StripeAt, VolumeIndex, rules::Cost,
     vacancies::Vacancies,
 };
 use std::{cmp::Reverse, iter::repeat_n};
@@ -31,17 +31,16 @@ impl Planner {
     /// Places a volume without replicas, and returns the parts of each stripe.
     ///
     /// # Errors
-    /// A replica has no place. The error is that of the part that passed the most hard rules.
-    pub fn create(&mut self, volume: VolumeIndex) -> Result<Vec<Vec<PartAt>>, Refusal> {
+    /// A replica has no place.
+    pub fn create(&mut self, volume: VolumeIndex) -> Result<Vec<Vec<PartAt>>, Blocked> {
         let replicas = self.cluster.volumes[volume].replicas;
         let slots = Vec::from_iter(self.stripes(volume).flat_map(|at| repeat_n(at, replicas)));
         for &at in &slots {
             let best = self.offers(at).min().map(|it| it.part);
             let Some(part) = best.or_else(|| self.displace_sibling(at)) else {
-                let parts = (0..self.cluster.drives.len()).flat_map(|it| self.parts(it));
-                let refusal = parts.filter_map(|part| self.admits(at, part).err()).max();
+                let blocked = self.explain(at);
                 self.clear(volume);
-                return Err(refusal.unwrap_or(Refusal::Closed));
+                return Err(blocked);
             };
             self.put(at, part);
         }

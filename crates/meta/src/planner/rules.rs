@@ -1,64 +1,9 @@
-//! Where a replica may go ([`Refusal`]), and which of those places is best ([`Rule`]).
+//! Which of the places that the hard rules allow is best ([`Rule`]).
 
 use super::{
-    Admission, DriveIndex, NodeIndex, PartAt, Planner, ReplicaState, Stage, StripeAt, VolumeIndex,
-    ZoneIndex,
+    Admission, DriveIndex, Fellows, NodeIndex, PartAt, Planner, StripeAt, VolumeIndex, ZoneIndex,
 };
-use std::{cmp::Reverse, collections::BTreeSet, fmt, ops};
-
-/// The number of replicas that the store of one part can list.
-pub const PART_REPLICAS_MAX: i64 = 16_384;
-
-/// The hard rules, in the order in which they are checked. No decision breaks one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Refusal {
-    /// The node has another replica of the stripe.
-    SameNode,
-    /// The node, the drive or the part accepts no replica.
-    Closed,
-    /// The drive lacks a tag, or hard zones exclude it.
-    Constraints,
-    /// The data would take the drive to its fill limit.
-    Space,
-    /// The drive could not keep all its reservations.
-    Reserved {
-        /// The replica's data and the rest of its reservation.
-        needed_bytes: i128,
-        /// The free space that is not reserved.
-        available_bytes: i128,
-    },
-    /// The drive would exceed the limit on overcommitment.
-    Overcommitted {
-        /// The size of the replica.
-        needed_bytes: i128,
-        /// The size that the limit still allows.
-        available_bytes: i128,
-    },
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let show =
-            |bytes: &i128| holdfast_types::size::show(u64::try_from(*bytes).unwrap_or(u64::MAX));
-        match self {
-            Self::SameNode | Self::Closed => f.write_str("no further disk accepts a replica"),
-            Self::Constraints => f.write_str("no further disk satisfies the tags and zones"),
-            Self::Space => f.write_str("no further disk has enough free space"),
-            Self::Reserved { needed_bytes, available_bytes } => write!(
-                f,
-                "a replica needs {}, but only {} is unreserved",
-                show(needed_bytes),
-                show(available_bytes)
-            ),
-            Self::Overcommitted { needed_bytes, available_bytes } => write!(
-                f,
-                "a replica has {}, but the limit on overcommitment leaves {}",
-                show(needed_bytes),
-                show(available_bytes)
-            ),
-        }
-    }
-}
+use std::{cmp::Reverse, collections::BTreeSet, ops};
 
 /// The rules that rank layouts. Each one outweighs all that follow it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,9 +12,13 @@ pub enum Rule {
     Constraints,
     /// The replicas of a stripe are in different zones.
     Zones,
-    /// The members of a spread group are on different nodes.
+    /// The members of a spread group that are in use are on different nodes.
+    UsedNodes,
+    /// They are also in different zones.
+    UsedZones,
+    /// All members of a spread group are on different nodes.
     GroupNodes,
-    /// The members of a spread group are in different zones.
+    /// All members of a spread group are in different zones.
     GroupZones,
     /// Each drive is large enough for its stripes of a striped volume when they are full.
     StripeCapacity,
@@ -96,9 +45,11 @@ pub enum Rule {
 impl Rule {
     /// The rules that do not depend on what volumes hold. Only these justify a correction, so
     /// writes and other volumes' moves cannot make a replica go back and forth.
-    pub(super) const STABLE: [Self; 9] = [
+    pub(super) const STABLE: [Self; 11] = [
         Self::Constraints,
         Self::Zones,
+        Self::UsedNodes,
+        Self::UsedZones,
         Self::GroupNodes,
         Self::GroupZones,
         Self::StripeCapacity,
@@ -182,57 +133,6 @@ struct Room {
 }
 
 impl Planner {
-    /// Checks the hard rules for one more replica of a stripe.
-    pub(super) fn admits(&self, at: StripeAt, to: PartAt) -> Result<(), Refusal> {
-        let (volume, drive) = (&self.cluster.volumes[at.volume], &self.cluster.drives[to.drive]);
-        let replicas = &self.stripe(at).replicas;
-        let mut on_node = replicas.iter().filter(|it| self.node(it.part) == drive.node);
-        let old = on_node.next();
-        let can_join = old.is_none_or(|old| {
-            matches!(old.state, ReplicaState::Leaving | ReplicaState::Lifted)
-                && old.part != to
-                && self.cluster.moves_within_nodes
-        });
-        if !can_join || on_node.next().is_some() {
-            return Err(Refusal::SameNode);
-        }
-        let node_accepts = match self.cluster.nodes[drive.node].admission {
-            Admission::Open => true,
-            Admission::Cordoned => old.is_some(),
-            Admission::Closed => false,
-        };
-        let part_accepts = self.part(to).is_open && self.part(to).replicas < PART_REPLICAS_MAX;
-        if !node_accepts || !part_accepts || drive.is_stalled {
-            return Err(Refusal::Closed);
-        }
-        if !self.pool(at.volume).contains[to.drive] || !self.allows_zone(at, self.zone(to)) {
-            return Err(Refusal::Constraints);
-        }
-        // During a move between its parts, a drive holds both replicas.
-        let twin = old.filter(|it| it.state == ReplicaState::Lifted && it.part.drive == to.drive);
-        let twin_bytes = twin.map_or(0, |it| self.needed_bytes(at, it.part));
-        let bytes = self.needed_bytes(at, to).saturating_add(twin_bytes);
-        if volume.stage != Stage::New && !self.has_space(to, bytes) {
-            return Err(Refusal::Space);
-        }
-        if volume.reserved_bytes > 0 || drive.reserved_bytes > 0 {
-            let copies = 1 + i128::from(twin.is_some());
-            let needed_bytes =
-                i128::from(bytes) + copies * i128::from(volume.unwritten_reserve(at.stripe));
-            let available_bytes = self.unreserved_bytes(to.drive);
-            if needed_bytes > available_bytes {
-                return Err(Refusal::Reserved { needed_bytes, available_bytes });
-            }
-        }
-        if let Some(available_bytes) = self.provisionable_bytes(to.drive) {
-            let needed_bytes = i128::from(volume.stripe_bytes);
-            if needed_bytes > available_bytes {
-                return Err(Refusal::Overcommitted { needed_bytes, available_bytes });
-            }
-        }
-        Ok(())
-    }
-
     /// What one more replica of a stripe adds to the cost of the layout.
     pub(super) fn cost(&self, at: StripeAt, to: PartAt) -> Cost {
         let (volume, drive) = (&self.cluster.volumes[at.volume], &self.cluster.drives[to.drive]);
@@ -255,11 +155,16 @@ impl Planner {
         cost[Rule::Zones] = self.replicas_in_zone(at, self.zone(to));
         cost[Rule::Constraints] = i64::from(!self.pool(at.volume).contains[to.drive])
             + i64::from(volume.has_hard_zones) * cost[Rule::Zones];
-        let is_exempt = volume.is_local_exempt && volume.local == Some(drive.node);
-        if let Some(group) = volume.group.filter(|_| !is_exempt) {
-            cost[Rule::GroupNodes] =
-                self.group_nodes.get(&(group, drive.node)).unwrap_or(&0) - on_node;
-            cost[Rule::GroupZones] = self.fellows_in_zone(at.volume, self.zone(to));
+        let is_local = volume.local == Some(drive.node);
+        if let Some(group) = volume.group.filter(|_| !(is_local && volume.is_local_exempt)) {
+            let node = self.others(at.volume, self.group_nodes.get(&(group, drive.node)), on_node);
+            let zone = self.fellows_in_zone(at.volume, self.zone(to));
+            (cost[Rule::UsedNodes], cost[Rule::UsedZones]) = (node.in_use, zone.in_use);
+            // Idle members keep no volume from the node that uses it. They move away instead.
+            (cost[Rule::GroupNodes], cost[Rule::GroupZones]) = match is_local && volume.is_in_use {
+                true => (node.in_use, zone.in_use),
+                false => (node.all, zone.all),
+            };
         }
         if volume.is_striped() {
             cost[Rule::StripeCapacity] =
@@ -375,10 +280,33 @@ impl Planner {
     }
 
     /// The replicas that the other members of a volume's spread group have in a zone.
-    pub(super) fn fellows_in_zone(&self, volume: VolumeIndex, zone: ZoneIndex) -> i64 {
-        let Some(group) = self.cluster.volumes[volume].group else { return 0 };
+    pub(super) fn fellows_in_zone(&self, volume: VolumeIndex, zone: ZoneIndex) -> Fellows {
+        let Some(group) = self.cluster.volumes[volume].group else { return Fellows::default() };
         let own = self.layout(volume).filter(|(_, part)| self.zone(*part) == zone).count();
-        self.group_zones.get(&(group, zone)).unwrap_or(&0) - own as i64
+        self.others(volume, self.group_zones.get(&(group, zone)), own as i64)
+    }
+
+    /// The `counted` replicas without a volume's `own`. An idle volume treats all of them alike.
+    fn others(&self, volume: VolumeIndex, counted: Option<&Fellows>, own: i64) -> Fellows {
+        let Fellows { in_use, all } = counted.copied().unwrap_or_default();
+        let in_use = if self.cluster.volumes[volume].is_in_use { in_use - own } else { 0 };
+        Fellows { in_use, all: all - own }
+    }
+
+    /// Whether another node would keep a volume further from its group, if that node took replicas now.
+    pub fn could_spread(&mut self, volume: VolumeIndex) -> bool {
+        let crowd = |cost: Cost| (cost[Rule::UsedNodes], cost[Rule::GroupNodes]);
+        Vec::from_iter(self.layout(volume)).into_iter().any(|(at, from)| {
+            self.without(at, from, |it, now| {
+                let drives = it.cluster.drives.iter().enumerate().filter(|(index, drive)| {
+                    it.pool(volume).contains[*index]
+                        && it.cluster.nodes[drive.node].admission != Admission::TieBreaker
+                        && it.stripe(at).places().all(|part| it.node(part) != drive.node)
+                });
+                let mut costs = drives.map(|(drive, _)| it.cost(at, PartAt { drive, part: 0 }));
+                costs.any(|cost| crowd(cost) < crowd(now))
+            })
+        })
     }
 
     /// The rules of a volume's spread group and locality that its planned layout does not meet.

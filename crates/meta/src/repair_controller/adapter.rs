@@ -4,10 +4,10 @@
 use super::{ObservedState, StripePlanner, space::clear_of};
 use crate::{
     Catalogue, FillLimits, Fullness, LifecyclePhase, PartRef, PlacementRules, ReplicaMember,
-    SchedulingState, StripeRef, Tag, Tags, Volume, ZonePolicy,
-    placement::Wishes,
+    StripeRef, Tag, Tags, Volume, ZonePolicy,
+    placement::{Wishes, admission},
     planner::{
-        self, Admission, Balancing, Cluster, Mobility, NodeIndex, PartAt, ReplicaState, Stage,
+        self, Balancing, Cluster, Mobility, NodeIndex, PartAt, Refusal, ReplicaState, Stage,
         StripeAt,
     },
 };
@@ -45,7 +45,7 @@ impl<'a> Adapter<'a> {
         catalogue: &'a Catalogue,
         observed: &ObservedState,
         default_limits: FillLimits,
-        is_open: &dyn Fn(PartRef<'_>) -> bool,
+        closure: &dyn Fn(PartRef<'_>) -> Option<Refusal>,
     ) -> (Self, Cluster) {
         let (mut this, mut zones) = (Self::default(), BTreeMap::new());
         let mut cluster = Cluster {
@@ -54,11 +54,7 @@ impl<'a> Adapter<'a> {
             ..Cluster::default()
         };
         for node in catalogue.nodes() {
-            let admission = match node.scheduling_state {
-                SchedulingState::Full => Admission::Open,
-                SchedulingState::Cordoned => Admission::Cordoned,
-                SchedulingState::Draining => Admission::Closed,
-            };
+            let admission = admission(node);
             this.nodes.insert(node.id, cluster.nodes.len());
             let zone = number(&mut zones, node.zone.as_str());
             cluster.nodes.push(planner::Node { zone, admission, rebuilds: 0 });
@@ -82,7 +78,7 @@ impl<'a> Adapter<'a> {
                 this.parts.insert(disk.id, PartAt { drive, part });
                 provisioned_bytes += totals.size_bytes.cast_signed();
                 parts.push(planner::Part {
-                    is_open: is_open(*disk),
+                    closure: closure(*disk),
                     is_full: disk.fullness == Fullness::Full || is_always_full,
                     space: observed.spaces.get(&disk.id).copied(),
                     replicas: totals.volumes as i64,
@@ -148,7 +144,9 @@ impl<'a> Adapter<'a> {
         };
         let is_uncounted = catalogue.overcommit_percent().is_some() && !volume.is_provisioned();
         let bytes = if is_uncounted { 0 } else { volume.replica_bytes() };
-        self.settings(volume.settings.replicas, bytes, &volume.settings.rules, wishes)
+        let settings =
+            self.settings(volume.settings.replicas, bytes, &volume.settings.rules, wishes);
+        planner::Volume { is_in_use: volume.attached.is_some(), ..settings }
     }
 
     /// Describes where a volume's replicas stay, without planning for it.
@@ -159,7 +157,9 @@ impl<'a> Adapter<'a> {
         volume: &'a Volume,
     ) {
         let mut whole = self.settings_of(catalogue, volume);
-        for stripe in &volume.stripes {
+        for (index, stripe) in volume.stripes.iter().enumerate() {
+            self.stripes
+                .insert(stripe.id, StripeAt { volume: cluster.volumes.len(), stripe: index });
             let staying = stripe.set.all().filter(|it| !catalogue.is_leaving(it));
             let parts = staying.filter_map(|it| self.part(it.disk));
             let replicas =
@@ -168,6 +168,31 @@ impl<'a> Adapter<'a> {
         }
         self.volumes.push(volume.stripes().collect());
         cluster.volumes.push(whole);
+    }
+
+    /// Like [`Self::add_fixed`], with the data of each stripe.
+    pub(crate) fn add_measured(
+        &mut self,
+        cluster: &mut Cluster,
+        catalogue: &Catalogue,
+        observed: &ObservedState,
+        volume: &'a Volume,
+    ) {
+        self.add_fixed(cluster, catalogue, volume);
+        let stripes = cluster.volumes.last_mut().into_iter().flat_map(|it| &mut it.stripes);
+        for (stripe, record) in stripes.zip(volume.stripes()) {
+            (stripe.own_bytes, stripe.layers) = self.footprint(observed, record);
+        }
+    }
+
+    fn footprint(
+        &mut self,
+        observed: &ObservedState,
+        stripe: StripeRef<'_>,
+    ) -> (u64, Vec<(planner::LayerIndex, u64)>) {
+        let footprint = observed.footprint(stripe);
+        let layers = footprint.layers.iter().map(|it| (number(&mut self.layers, it.0), it.1));
+        (footprint.own_bytes, layers.collect())
     }
 
     /// Describes the remaining members of the spread groups that have been named so far.
@@ -221,9 +246,7 @@ impl<'a> Adapter<'a> {
 
     fn describe(&mut self, case: &StripePlanner<'_>) -> planner::Stripe {
         let StripePlanner { observed, stripe, .. } = *case;
-        let footprint = observed.footprint(stripe);
-        let layers =
-            footprint.layers.iter().map(|it| (number(&mut self.layers, it.0), it.1)).collect();
+        let (own_bytes, layers) = self.footprint(observed, stripe);
         let replica = |copy: &ReplicaMember| {
             let is_learner = stripe.set.learners.contains(copy);
             let state = if is_learner && observed.lost.contains(&copy.replica) {
@@ -248,7 +271,7 @@ impl<'a> Adapter<'a> {
         planner::Stripe {
             replicas: stripe.set.all().filter_map(replica).collect(),
             targets: marks.filter_map(|to| self.part(*to)).collect(),
-            own_bytes: footprint.own_bytes,
+            own_bytes,
             layers,
             mobility: Mobility::Fixed,
         }
@@ -302,11 +325,11 @@ impl<'a> Adapter<'a> {
         }
     }
 
-    pub(super) fn part(&self, disk: DiskId) -> Option<PartAt> {
+    pub(crate) fn part(&self, disk: DiskId) -> Option<PartAt> {
         self.parts.get(&disk).copied()
     }
 
-    pub(super) fn stripe(&self, id: StripeId) -> Option<StripeAt> {
+    pub(crate) fn stripe(&self, id: StripeId) -> Option<StripeAt> {
         self.stripes.get(&id).copied()
     }
 
@@ -314,7 +337,7 @@ impl<'a> Adapter<'a> {
         self.drives[at.drive][at.part]
     }
 
-    pub(super) fn record(&self, at: StripeAt) -> StripeRef<'a> {
+    pub(crate) fn record(&self, at: StripeAt) -> StripeRef<'a> {
         self.volumes[at.volume][at.stripe]
     }
 }

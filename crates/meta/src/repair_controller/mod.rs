@@ -35,7 +35,7 @@ pub use space::shortfall_bytes;
 
 use crate::{
     Catalogue, Command, FillLimits, Fullness, PartRef, RebalanceRequest, ReplicaMember, StripeRef,
-    placement,
+    placement, planner::Refusal,
 };
 use holdfast_types::{
     DiskId, DriveId, NodeId, ReplicaId, StripeId, VolumeId,
@@ -195,7 +195,7 @@ impl ObservedState {
         placement::accepts(catalogue, disk, within_node)
             && (self.disk_moves || !within_node)
             && !self.is_stalled(disk.id.drive())
-            && self.has_room(disk)
+            && self.closure(disk).is_none()
     }
 
     /// Whether nothing is known to keep `node` from running the engine of `volume`.
@@ -208,11 +208,11 @@ impl ObservedState {
         self.hung_drives.contains(&drive) || self.avoided_drives.contains(&drive)
     }
 
-    /// Like [`Self::is_open`], whatever the state of the disk's node, and even if its drive hangs.
-    fn has_room(&self, disk: PartRef<'_>) -> bool {
-        !disk.drive.draining
-            && disk.fullness == Fullness::Normal
-            && self.disks.get(&disk.id).is_some_and(|free| *free >= SPARE_BYTES)
+    /// Why a disk takes no replica, whatever the state of its node, and even if its drive hangs.
+    pub(crate) fn closure(&self, disk: PartRef<'_>) -> Option<Refusal> {
+        let free_bytes = self.disks.get(&disk.id);
+        let is_full = free_bytes.is_some_and(|it| *it < SPARE_BYTES);
+        placement::closure(disk, free_bytes.is_some()).or(is_full.then_some(Refusal::Full))
     }
 
     /// Counts `bytes` that are on their way to a drive as used.
@@ -373,7 +373,7 @@ impl StripePlanner<'_> {
             return Some(newest);
         }
         if pass.is_stuck(self.stripe.id) {
-            return self.evict_lost_replica(in_sync);
+            return self.evict_lost_replica(pass, in_sync);
         }
         let is_repair = self.present().count() < self.wanted();
         let part = pass.destination(self.stripe.id, is_repair)?;

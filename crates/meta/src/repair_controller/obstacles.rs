@@ -7,41 +7,46 @@ use super::{
     Pass, StripePlanner,
     space::{fullness, limits},
 };
-use crate::{Command, Fullness, PartRef, ReplicaMember, SchedulingState, catalogue::COPIES_MAX};
+use crate::{Command, Fullness, PartRef, ReplicaMember, catalogue::COPIES_MAX, planner::Refusal};
 use holdfast_types::{DiskId, NodeId, ReplicaId};
 use std::collections::BTreeSet;
 
 impl StripePlanner<'_> {
     /// Drops a lost learner, so that its node can take a new replica. This is for when no other
     /// node can.
-    pub(super) fn evict_lost_replica(&self, in_sync: &BTreeSet<ReplicaId>) -> Option<Command> {
+    pub(super) fn evict_lost_replica(
+        &self,
+        pass: &mut Pass<'_>,
+        in_sync: &BTreeSet<ReplicaId>,
+    ) -> Option<Command> {
         let set = &self.stripe.set;
         let voters_in_sync = set.members.iter().filter(|it| in_sync.contains(&it.replica)).count();
         if 2 * voters_in_sync <= set.members.len() {
             return None;
         }
         let mut lost = set.learners.iter().filter(|it| self.observed.lost.contains(&it.replica));
-        let in_the_way = lost.find(|copy| {
-            let mut disks = self.catalogue.parts().filter(|disk| disk.drive.node == copy.node);
-            disks.any(|disk| {
-                self.observed.is_open(self.catalogue, disk, false) || self.opens_without(disk, copy)
-            })
-        });
-        in_the_way.map(|copy| self.drop(copy))
+        lost.find(|copy| !self.successors(pass, copy).is_empty()).map(|copy| self.drop(copy))
     }
 
-    /// Whether only the data of `copy` keeps a disk from getting a new replica.
-    fn opens_without(&self, disk: PartRef<'_>, copy: &ReplicaMember) -> bool {
-        let held = self.observed.held_bytes.get(&copy.replica).filter(|_| copy.disk == disk.id);
-        let Some((space, held)) = self.observed.spaces.get(&disk.id).zip(held) else {
-            return false;
+    /// The disks on the node of a lost replica that may take a new one once it is deleted. A lost replica
+    /// may understate its data, so an open disk counts even if it seems to lack the room.
+    pub(super) fn successors(&self, pass: &mut Pass<'_>, lost: &ReplicaMember) -> Vec<DiskId> {
+        let opens = |(disk, verdict): &(PartRef<'_>, Result<(), Refusal>)| match verdict {
+            Err(Refusal::Full) => self.is_filled_by(*disk, lost),
+            Err(refusal) => refusal.is_lack_of_room(),
+            Ok(()) => true,
         };
+        let verdicts = pass.verdicts_without(self.stripe.id, lost);
+        verdicts.into_iter().filter(opens).map(|it| it.0.id).collect()
+    }
+
+    /// Whether a disk would be below its fill limits without the data of `copy`.
+    fn is_filled_by(&self, disk: PartRef<'_>, copy: &ReplicaMember) -> bool {
+        let held = self.observed.held_bytes.get(&copy.replica).filter(|_| copy.disk == disk.id);
         let limits = limits(self.catalogue, self.rules, disk.id);
-        self.observed.disks.contains_key(&disk.id)
-            && self.catalogue.scheduling_state(disk.drive.node) == SchedulingState::Full
-            && !disk.drive.draining
-            && !self.observed.is_stalled(disk.id.drive())
-            && fullness(space.without(*held), limits, disk.fullness) == Fullness::Normal
+        self.observed.spaces.get(&disk.id).zip(held).is_some_and(|(space, held)| {
+            fullness(space.without(*held), limits, disk.fullness) == Fullness::Normal
+        })
     }
 
     /// Drops the newest failed learner of a volume that may have no more replicas.

@@ -3,7 +3,8 @@
 use super::{Adapter, ObservedState, RepairPolicy, StripePlanner, clone_depth};
 use crate::{
     Catalogue, Command, LifecyclePhase, PartRef, ReplicaMember, StripeRef,
-    planner::{Booking, LOOKAHEAD_MAX, Move, MoveReason, Planner},
+    placement::Obstacle,
+    planner::{Booking, LOOKAHEAD_MAX, Move, MoveReason, Planner, Refusal},
 };
 use holdfast_types::{DiskId, ReplicaId, StripeId};
 use std::collections::BTreeMap;
@@ -43,9 +44,9 @@ impl<'a> Pass<'a> {
         stripes: &[StripeRef<'a>],
         may_move: impl Fn(StripeRef<'_>) -> bool,
     ) -> (Self, Vec<StripePlanner<'a>>) {
-        let is_open = |disk: PartRef<'_>| observed.has_room(disk);
+        let closure = |disk: PartRef<'_>| observed.closure(disk);
         let (mut adapter, mut cluster) =
-            Adapter::new(catalogue, observed, rules.fill_limits, &is_open);
+            Adapter::new(catalogue, observed, rules.fill_limits, &closure);
         cluster.rebuilds_max = rules.rebuilds_max;
         let active = stripes.iter().copied().filter(|it| it.volume.phase == LifecyclePhase::Active);
         let mut cases: Vec<_> =
@@ -84,6 +85,24 @@ impl<'a> Pass<'a> {
     /// Whether a volume lacks a replica that no disk can take.
     pub(super) fn is_stuck(&self, stripe: StripeId) -> bool {
         self.adapter.stripe(stripe).is_some_and(|at| self.planner.booking(at) == Booking::Nowhere)
+    }
+
+    /// Why no disk takes the next replica of a stripe.
+    pub(super) fn obstacle(&self, catalogue: &Catalogue, stripe: StripeRef<'_>) -> Obstacle {
+        let blocked = self.adapter.stripe(stripe.id).map(|at| self.planner.explain(at));
+        let settings = (stripe.wanted_replicas(), &stripe.volume.settings.rules);
+        Obstacle::new(catalogue, &self.adapter, settings, blocked.unwrap_or_default())
+    }
+
+    /// See [`Planner::verdicts_without`].
+    pub(super) fn verdicts_without(
+        &mut self,
+        stripe: StripeId,
+        old: &ReplicaMember,
+    ) -> Vec<(PartRef<'a>, Result<(), Refusal>)> {
+        let found = self.adapter.stripe(stripe).zip(self.adapter.part(old.disk));
+        let verdicts = found.map(|(at, part)| self.planner.verdicts_without(at, part));
+        verdicts.into_iter().flatten().map(|(part, it)| (self.adapter.disk(part), it)).collect()
     }
 
     /// See [`Planner::keeps_target`].

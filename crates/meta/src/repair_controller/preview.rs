@@ -2,7 +2,8 @@
 
 use super::{MoveReason, ObservedState, Pass, ProposedMove, RepairPolicy, StripePlanner};
 use crate::{
-    Catalogue, Command, ReplicaMember, SchedulingState, StripeRef, TagOwner, Volume, placement,
+    Catalogue, Command, ReplicaMember, SchedulingState, StripeRef, TagOwner, Volume,
+    placement::Obstacle, planner::Refusal,
 };
 use holdfast_types::{DiskId, VolumeId, advice};
 
@@ -134,13 +135,8 @@ pub(super) enum DrainObstacle {
     ReplicaMissing,
     #[error("no other disk is online and has enough free space; add a disk or a node")]
     NoSpace,
-    #[error(
-        "no other disk is online and has enough space within the limit on overcommitment; add a \
-         disk or a node, or raise the limit"
-    )]
-    NoSpaceWithinLimit,
     #[error("{0}")]
-    Placement(String),
+    Placement(Obstacle),
 }
 
 impl DrainObstacle {
@@ -153,9 +149,7 @@ impl DrainObstacle {
             Self::Unavailable(_) | Self::ReplicaMissing => {
                 "some of its replicas are unavailable; start their nodes"
             }
-            Self::NoSpace | Self::NoSpaceWithinLimit | Self::Placement(_) => {
-                "no other disk can take it; add a disk or a node"
-            }
+            Self::NoSpace | Self::Placement(_) => "no other disk can take it; add a disk or a node",
         };
         format!(
             "it is in the trash, and {cause}, or delete it for good ({})",
@@ -188,14 +182,12 @@ impl StripePlanner<'_> {
         if set.all().filter(stays).count() >= self.wanted() {
             return Err(DrainObstacle::ReplicaMissing);
         }
-        let no_space = match self.catalogue.overcommit_percent() {
-            Some(_) => DrainObstacle::NoSpaceWithinLimit,
-            None => DrainObstacle::NoSpace,
-        };
-        match pass.booked(stripe.id) {
-            Some(disk) => Ok(Some(disk)),
-            None => Err(placement::obstacle(self.catalogue, stripe)
-                .map_or(no_space, DrainObstacle::Placement)),
-        }
+        pass.booked(stripe.id).map(Some).ok_or_else(|| {
+            let obstacle = pass.obstacle(self.catalogue, stripe);
+            match obstacle.nearest() {
+                Some(Refusal::Unavailable | Refusal::Space) => DrainObstacle::NoSpace,
+                _ => DrainObstacle::Placement(obstacle),
+            }
+        })
     }
 }

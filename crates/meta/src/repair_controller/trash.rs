@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{BACKUP_LABEL, Catalogue, Command, StripeRef};
 use holdfast_types::{DiskId, DriveId, ReplicaId, StripeId, VolumeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How much of a drive's used space is attributed to the trash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +53,47 @@ pub fn may_free_nothing(catalogue: &Catalogue, volume: VolumeId) -> bool {
     })
 }
 
+/// The data that the trash would give up on each drive that `is_chosen`, if it gave way on all of them.
+/// That excludes the volumes that may free nothing, and the `spared` ones that would lose their last copy.
+#[must_use]
+pub fn held_by_trash(
+    catalogue: &Catalogue,
+    held_bytes: &BTreeMap<ReplicaId, u64>,
+    is_chosen: impl Fn(DriveId) -> bool,
+    spared: &BTreeSet<VolumeId>,
+) -> BTreeMap<DriveId, u64> {
+    let mut drives = BTreeMap::<DriveId, u64>::new();
+    for stripe in catalogue.expendable_stripes() {
+        let (id, set) = (stripe.volume.id, &stripe.set);
+        let is_spared =
+            spared.contains(&id) && set.members.iter().all(|it| is_chosen(it.disk.drive()));
+        for copy in set.all().filter(|it| is_chosen(it.disk.drive())) {
+            if !is_spared && !may_free_nothing(catalogue, id) {
+                *drives.entry(copy.disk.drive()).or_default() +=
+                    held_bytes.get(&copy.replica).unwrap_or(&0);
+            }
+        }
+    }
+    drives
+}
+
+/// The space that a drive gains if its trash gives up `held_bytes` of data.
+pub(crate) fn freed_bytes(
+    observed: &ObservedState,
+    drive: DriveId,
+    held_bytes: u64,
+    estimate: Estimate,
+) -> u64 {
+    let used =
+        drive.parts().find_map(|part| observed.spaces.get(&part)).map_or(0, |it| it.used_bytes);
+    match estimate {
+        Estimate::Measured => {
+            share(used, held_bytes, used.saturating_sub(observed.unattributed_on_drive(drive)))
+        }
+        Estimate::UpperBound => used,
+    }
+}
+
 /// The cluster as it would be without the trash, except for the volumes that may free nothing.
 #[must_use]
 pub fn emptied(
@@ -61,23 +102,10 @@ pub fn emptied(
     rules: RepairPolicy,
     estimate: Estimate,
 ) -> (Catalogue, ObservedState) {
-    let mut drives = BTreeMap::<DriveId, u64>::new();
-    let freeing =
-        catalogue.expendable_stripes().filter(|it| !may_free_nothing(catalogue, it.volume.id));
-    for copy in freeing.flat_map(|it| it.get().set.all()) {
-        *drives.entry(copy.disk.drive()).or_default() +=
-            observed.held_bytes.get(&copy.replica).unwrap_or(&0);
-    }
     let (mut after, mut emptied) = (catalogue.clone(), observed.clone());
-    for (drive, held) in drives {
-        let used =
-            drive.parts().find_map(|part| observed.spaces.get(&part)).map_or(0, |it| it.used_bytes);
-        let freed = match estimate {
-            Estimate::Measured => {
-                share(used, held, used.saturating_sub(observed.unattributed_on_drive(drive)))
-            }
-            Estimate::UpperBound => used,
-        };
+    for (drive, held) in held_by_trash(catalogue, &observed.held_bytes, |_| true, &BTreeSet::new())
+    {
+        let freed = freed_bytes(observed, drive, held, estimate);
         emptied.change_space(drive, |space| space.without(freed));
         for part in drive.parts() {
             // A disk that is closed although it has free space is slow, and stays closed.
@@ -136,7 +164,7 @@ pub fn demands(
             Command::MoveReplica { to, .. } => to,
             // A lost learner is dropped once its node has an open disk.
             Command::DropReplica { replica, .. } => {
-                let node = stripe.set.all().find(|it| it.replica == replica)?.node;
+                let lost = stripe.set.all().find(|it| it.replica == replica)?;
                 let fits = |disk: DiskId| {
                     let (limits, bytes) = (limits(&after, rules, disk), planner.needed_bytes(disk));
                     emptied
@@ -144,12 +172,12 @@ pub fn demands(
                         .get(&disk)
                         .is_none_or(|it| shortfall_bytes(*it, limits, bytes) == 0)
                 };
-                after
-                    .parts()
-                    .find(|it| {
-                        it.drive.node == node && emptied.is_open(&after, *it, false) && fits(it.id)
-                    })?
-                    .id
+                let is_open =
+                    |disk| after.part(disk).is_some_and(|it| emptied.closure(it).is_none());
+                planner
+                    .successors(&mut pass, lost)
+                    .into_iter()
+                    .find(|it| is_open(*it) && fits(*it))?
             }
             _ => return None,
         };

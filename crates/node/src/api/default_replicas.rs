@@ -1,10 +1,10 @@
 //! The replica count of a new volume that may start degraded.
 //!
-//! The default count depends on the size of the cluster only, never on which nodes accept replicas at the moment. If
+//! The default count depends on the cluster's setting or its size, never on which nodes accept replicas at the moment. If
 //! too few do, the volume starts degraded and the repair controller completes it.
 
 use crate::context::NodeContext;
-use holdfast_meta::{Catalogue, SchedulingState};
+use holdfast_meta::{Catalogue, MEMBERS_MAX, placement};
 use std::collections::BTreeSet;
 
 /// The smallest count that tolerates the loss of a node without a pause.
@@ -12,16 +12,18 @@ const REPLICAS_DEFAULT: usize = 3;
 
 /// The replica count that the volume should have.
 pub(super) fn wanted(context: &NodeContext, catalogue: &Catalogue) -> u8 {
-    super::formation::expected_nodes(context, catalogue).clamp(1, REPLICAS_DEFAULT) as u8
+    let tie_breakers = catalogue.storage_nodes().count() - catalogue.replica_node_count();
+    let nodes = super::formation::expected_nodes(context, catalogue).saturating_sub(tie_breakers);
+    catalogue.default_replicas().unwrap_or(nodes.clamp(1, REPLICAS_DEFAULT) as u8)
 }
 
 /// The replica count that the volume can start with.
 pub(super) fn available(catalogue: &Catalogue) -> u8 {
     let disks = catalogue.drives().filter(|disk| !disk.draining);
-    let nodes = disks
-        .map(|disk| disk.node)
-        .filter(|node| catalogue.scheduling_state(*node) == SchedulingState::Full);
-    nodes.collect::<BTreeSet<_>>().len().clamp(1, REPLICAS_DEFAULT) as u8
+    let nodes = disks.map(|disk| disk.node).filter(|node| {
+        catalogue.node(*node).is_some_and(|it| placement::admission(it).accepts(false))
+    });
+    nodes.collect::<BTreeSet<_>>().len().clamp(1, MEMBERS_MAX) as u8
 }
 
 /// The replica count that a volume with `allow_degraded` starts with: the highest that `fits`, but

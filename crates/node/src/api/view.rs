@@ -7,6 +7,7 @@ mod drains;
 mod drives;
 mod evidence;
 mod failover_keys;
+mod obstacles;
 mod restricted;
 mod stripes;
 mod suspects;
@@ -34,7 +35,7 @@ use holdfast_api::types::{
 };
 use holdfast_meta::{
     Catalogue, Drive, FillLimits, Fullness, LifecyclePhase, MetaStatus, Node, Presence,
-    SchedulingState, StripeRef, TagOwner, Volume, ZonePolicy, placement,
+    SchedulingState, StripeRef, TagOwner, Volume, ZonePolicy,
 };
 use holdfast_types::{DriveId, NodeId, ReplicaId};
 use std::{collections::BTreeMap, sync::Arc};
@@ -156,6 +157,7 @@ impl ClusterView {
                 SchedulingState::Draining => NodeDuty::Draining,
             },
             compute: node.is_compute,
+            tie_breaker: node.is_tie_breaker,
             restricted: node.is_restricted(),
             online: version.is_some(),
             error: error.map(ToString::to_string),
@@ -380,16 +382,7 @@ impl ClusterView {
             local: self.catalogue.is_local(volume.id),
             spread_group: volume.settings.spread_group.as_ref().map(ToString::to_string),
             reserve: volume.settings.reserve,
-            problem: volume.stripes().find_map(|stripe| {
-                placement::obstacle(&self.catalogue, stripe).or_else(|| {
-                    placement::limit_obstacle(&self.catalogue, stripe, &|copy| {
-                        matches!(
-                            self.replica_state(stripe, copy),
-                            ReplicaState::Down | ReplicaState::Unreachable
-                        )
-                    })
-                })
-            }),
+            problem: volume.stripes().find_map(|it| Some(self.lasting_obstacle(it)?.to_string())),
         }
     }
 

@@ -88,7 +88,7 @@ impl VolumeApi for ApiService {
         resize: ResizeVolume,
     ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let notice = volumes::resize(&self.context.cluster, &name, &expect, resize).await?;
+            let notice = volumes::resize(&self.context, &name, &expect, resize).await?;
             self.changed(&name, notice).await
         })
     }

@@ -53,18 +53,27 @@ pub(super) async fn current(cluster: &Cluster, name: &str) -> Result<Volume, Err
 
 /// Grows a volume. If it is attached, this waits for the engine to apply the new size.
 pub(super) async fn resize(
-    cluster: &Cluster,
+    context: &NodeContext,
     name: &str,
     expect: &Expect,
     resize: ResizeVolume,
 ) -> Result<Option<String>, ErrorBody> {
+    let cluster = &context.cluster;
     check_size(resize.size_bytes).map_err(|refusal| refusal.answer(cluster))?;
     let volume = preconditions::volume(cluster, name, expect).await?;
     let command = Command::Resize { volume: volume.id, size_bytes: resize.size_bytes };
-    match volume.settings.reserve {
-        true => provisioning::claim_and_propose(cluster, &volume, expect, command).await?,
-        false => drop(preconditions::propose(cluster, &volume, expect, command).await?),
-    }
+    let reserve = volume.settings.reserve;
+    let grow = || async {
+        match reserve {
+            true => {
+                provisioning::claim_and_propose(cluster, &volume, expect, command.clone()).await
+            }
+            false => {
+                preconditions::propose(cluster, &volume, expect, command.clone()).await.map(drop)
+            }
+        }
+    };
+    super::growth::with_moves(context, volume.id, (resize.size_bytes, reserve), grow).await?;
     let overcommit = stripes::overcommit_warning(cluster, volume.id, resize.size_bytes);
     Ok(both(overcommit, Some(wait_resized(cluster, &volume, resize.size_bytes).await.to_owned())))
 }

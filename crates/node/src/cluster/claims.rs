@@ -4,9 +4,13 @@ use super::{Cluster, REPORT_MAX, Scope, name_of};
 use crate::peer::{
     ClaimState, PeerQuery, PeerResponse, ReservedQuery, Room, SpaceClaim, SpaceQuery, SpaceResponse,
 };
-use holdfast_meta::{Command, Rejected, Volume, repair_controller::trash::may_free_nothing};
+use holdfast_meta::{
+    Catalogue, Command, FeatureLevel, Rejected, Volume,
+    placement::{margin_bytes, reservable_share},
+    repair_controller::trash::held_by_trash,
+};
 use holdfast_replica::ClaimPurpose;
-use holdfast_types::{DriveId, NodeId, VolumeId, size};
+use holdfast_types::{DiskId, DriveId, NodeId, VolumeId, size};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -17,11 +21,13 @@ use tokio::{
 };
 
 /// How long a drive may be short before that counts. It applies its log and ends deletions meanwhile.
-const SHORT_MAX: Duration = Duration::from_secs(3);
+pub(super) const SHORT_MAX: Duration = Duration::from_secs(3);
 /// How long a claim waits for a busy node, or for an allocation, which then continues by itself.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// How long it waits for the trash to give way, which takes a commit and a checkpoint.
 const TRASH_WAIT_MAX: Duration = Duration::from_secs(20);
+/// No drive can meet a claim of this size, so it only answers with what it has.
+const PROBE_BYTES: u64 = 1 << 56;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The claims that one change has made. They end by themselves when it takes effect.
@@ -47,6 +53,30 @@ impl Claims {
             }
         }
         Self(drives.into_values().collect())
+    }
+
+    /// One claim for each drive that covers the snapshots of `volumes`, and that is too large to be made.
+    fn probes(
+        catalogue: &Catalogue,
+        volumes: &[Volume],
+        is_asked: impl Fn(DriveId) -> bool,
+    ) -> Self {
+        let nobody = VolumeId::from_u128(0).first_stripe();
+        let stripes_on = |part: DiskId| {
+            let reserved = catalogue.reserved_on(part);
+            let taken =
+                reserved.filter(|it| volumes.iter().any(|volume| volume.id == it.volume.id));
+            (
+                part,
+                taken.map(|it| (it.id, it.full_bytes())).chain([(nobody, PROBE_BYTES)]).collect(),
+            )
+        };
+        let probes = catalogue.drives().filter(|it| is_asked(it.id)).map(|it| {
+            let (purpose, parts) =
+                (ClaimPurpose::Snapshot, it.id.parts().map(stripes_on).collect());
+            (it.node, SpaceClaim { drive: it.id, purpose, parts })
+        });
+        Self(probes.collect())
     }
 
     async fn send(
@@ -124,45 +154,24 @@ impl Cluster {
         Ok(claims)
     }
 
-    /// Whether the claim of a new volume would succeed once the trash has given way. Only the drives
-    /// know what they can promise, so this makes the claim and releases it.
-    pub(crate) async fn could_claim(&self, volume: &Volume) -> bool {
-        self.could_claim_all(std::slice::from_ref(volume), ClaimPurpose::Size, 0).await
-    }
-
-    /// Like [`Self::could_claim`], for several volumes at once and for any purpose. A drive on which the
-    /// trash must give way also has to provide `further_bytes` for each of their replicas, for the next
-    /// step of the same request.
-    pub(crate) async fn could_claim_all(
+    /// What each drive that `is_asked` could still reserve after snapshots of `volumes`. It claims nothing.
+    /// Each drive also begins to apply its log, so a later answer may be higher.
+    pub(crate) async fn reservable(
         &self,
         volumes: &[Volume],
-        purpose: ClaimPurpose,
-        further_bytes: u64,
-    ) -> bool {
-        let reserved = Vec::from_iter(volumes.iter().filter(|it| it.has_reserved_space()));
-        let spared = reserved.iter().flat_map(|it| &it.backups.spared).copied().collect();
-        let began = Instant::now();
-        loop {
-            let claims = Vec::from_iter(reserved.iter().map(|it| Claims::of(it, purpose)));
-            // The task ends the trial even if the request is cancelled.
-            let Ok(states) = tokio::spawn(try_all(self.clone(), claims, purpose)).await else {
-                return false;
-            };
-            let mut short = sum_by_drive(states.iter().flat_map(shortages));
-            for it in &mut short {
-                let copies = reserved.iter().flat_map(|volume| volume.copies());
-                let here = copies.filter(|copy| copy.disk.drive() == it.drive).count();
-                it.missing_bytes += here as u64 * further_bytes;
-            }
-            let is_known =
-                reserved.iter().zip(&states).all(|(it, states)| is_confirmed(it, states));
-            let fits = is_known && (short.is_empty() || self.trash_covers(&short, &spared).await);
-            // A drive may be short only until it has applied its log.
-            if fits || began.elapsed() >= if is_known { SHORT_MAX } else { ANSWER_MAX } {
-                return fits;
-            }
-            sleep(POLL_INTERVAL).await;
+        is_asked: impl Fn(DriveId) -> bool,
+    ) -> BTreeMap<DriveId, i128> {
+        let probes = Claims::probes(&self.catalogue(), volumes, is_asked);
+        balances(&self.catalogue(), &probes.send(self, ReservedQuery::Claim).await)
+    }
+
+    /// Like [`Self::reservable`], for callers that poll all drives. It leaves their logs alone.
+    pub(crate) async fn reservable_now(&self) -> BTreeMap<DriveId, i128> {
+        if self.meta.feature_level() < FeatureLevel::V9 {
+            return BTreeMap::new();
         }
+        let probes = Claims::probes(&self.catalogue(), &[], |_| true);
+        balances(&self.catalogue(), &probes.send(self, ReservedQuery::Assess).await)
     }
 
     async fn await_claims(&self, volume: &Volume, claims: &Claims) -> Result<(), String> {
@@ -217,28 +226,18 @@ impl Cluster {
     /// Whether purges would end every shortage, so that no volume is purged in vain.
     async fn trash_covers(&self, short: &[Shortage], spared: &BTreeSet<VolumeId>) -> bool {
         let catalogue = self.catalogue();
-        let (mut nodes, mut trash) = (BTreeSet::new(), BTreeSet::new());
-        for stripe in catalogue.expendable_stripes() {
-            let is_short =
-                |disk: holdfast_types::DiskId| short.iter().any(|it| it.drive == disk.drive());
-            let would_be_lost = stripe.set.members.iter().all(|it| is_short(it.disk));
-            for copy in stripe.set.all() {
-                if is_short(copy.disk)
-                    && !may_free_nothing(&catalogue, stripe.volume.id)
-                    && !(would_be_lost && spared.contains(&stripe.volume.id))
-                {
-                    nodes.insert(copy.node);
-                    trash.insert(copy.replica);
-                }
-            }
-        }
-        let spaces = self.disk_space(&Scope::everything(nodes)).await;
-        short.iter().all(|shortage| {
-            let parts = spaces.iter().filter(|it| it.disk.drive() == shortage.drive);
-            let held = parts.flat_map(|it| &it.replicas).filter(|it| trash.contains(&it.0));
-            // A disk promises eight ninths of its free space.
-            held.map(|it| it.1).sum::<u64>() / 9 * 8 >= shortage.missing_bytes
-        })
+        let nodes = short.iter().filter_map(|it| Some(catalogue.drive(it.drive)?.node));
+        let spaces = self.disk_space(&Scope::everything(BTreeSet::from_iter(nodes))).await;
+        let held = spaces.into_iter().flat_map(|it| it.replicas).collect();
+        let trash = held_by_trash(
+            &catalogue,
+            &held,
+            |drive| short.iter().any(|it| it.drive == drive),
+            spared,
+        );
+        short
+            .iter()
+            .all(|it| reservable_share(*trash.get(&it.drive).unwrap_or(&0)) >= it.missing_bytes)
     }
 
     fn describe_shortage(&self, volume: &Volume, shortage: &Shortage) -> String {
@@ -261,37 +260,18 @@ impl Cluster {
     }
 }
 
-/// Makes all claims on trial. Returns the state of each while the others were held.
-async fn try_all(
-    cluster: Cluster,
-    all: Vec<Claims>,
-    purpose: ClaimPurpose,
-) -> Vec<BTreeMap<DriveId, ClaimState>> {
-    for claims in all.iter().skip(1) {
-        claims.send(&cluster, ReservedQuery::Claim).await;
-    }
-    let mut states = Vec::new();
-    for claims in &all {
-        states.push(claims.send(&cluster, ReservedQuery::Claim).await);
-    }
-    // All snapshots of a volume share one claim, so a release could take it from another request. The
-    // caller's own snapshot needs it next.
-    let is_kept =
-        purpose == ClaimPurpose::Snapshot && states.iter().all(|it| shortages(it).is_empty());
-    for claims in all.into_iter().filter(|_| !is_kept) {
-        claims.release(&cluster).await;
-    }
-    states
-}
-
-/// Each shortage counts a drive's free space as its own, but only the first can have it.
-fn sum_by_drive(all: impl Iterator<Item = Shortage>) -> Vec<Shortage> {
-    let mut sums = BTreeMap::<DriveId, Shortage>::new();
-    for next in all {
-        let whole_bytes = next.needed_bytes.max(next.missing_bytes);
-        sums.entry(next.drive).and_modify(|it| it.missing_bytes += whole_bytes).or_insert(next);
-    }
-    sums.into_values().collect()
+/// What the drives have left, according to their answers to [`Claims::probes`].
+fn balances(
+    catalogue: &Catalogue,
+    states: &BTreeMap<DriveId, ClaimState>,
+) -> BTreeMap<DriveId, i128> {
+    let probed = |part| {
+        let reserved = catalogue.reserved_on(part).map(|it| it.full_bytes()).sum();
+        i128::from(PROBE_BYTES + margin_bytes(PROBE_BYTES) - margin_bytes(reserved))
+    };
+    let left =
+        |it: Shortage| it.drive.parts().map(probed).sum::<i128>() - i128::from(it.missing_bytes);
+    shortages(states).into_iter().map(|it| (it.drive, left(it))).collect()
 }
 
 fn shortages(states: &BTreeMap<DriveId, ClaimState>) -> Vec<Shortage> {

@@ -1,11 +1,115 @@
-//! Asks the trash on any node's disk to give way (ADR 0105).
+//! Gathers the facts for "would this fit?" (ADR 0128), and asks the trash on any node's disk to give
+//! way (ADR 0105).
 
-use super::{Cluster, REPORT_MAX};
-use crate::peer::{PeerQuery, Room, SpaceQuery};
-use holdfast_meta::{VolumeName, repair_controller::trash::may_free_nothing};
-use holdfast_types::DiskId;
+use super::{
+    Cluster, REPORT_MAX, Scope,
+    claims::{ANSWER_MAX, SHORT_MAX},
+};
+use crate::{
+    peer::{PeerQuery, Room, SpaceQuery},
+    storage::space::utilizations,
+};
+use holdfast_meta::{
+    Catalogue, FillLimits, Volume, VolumeName,
+    placement::{self, Fit, Need, Obstacle},
+    planner::Refusal,
+    repair_controller::{
+        ObservedState,
+        trash::{Estimate, may_free_nothing},
+    },
+};
+use holdfast_types::{DiskId, DriveId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+/// How long an idle disk takes to apply its log, after which its volumes are measured exactly.
+const MEASURE_MAX: Duration = SHORT_MAX.saturating_add(Duration::from_secs(1));
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Owns the facts of a [`placement::Room`].
+pub(crate) struct RoomFacts {
+    pub(crate) catalogue: Arc<Catalogue>,
+    pub(crate) observed: ObservedState,
+    pub(crate) limits: FillLimits,
+    pub(crate) snapshots: Vec<Volume>,
+    pub(crate) reservable: BTreeMap<DriveId, i128>,
+}
+
+impl RoomFacts {
+    pub(crate) fn room(&self) -> placement::Room<'_> {
+        let Self { catalogue, observed, limits, snapshots, reservable } = self;
+        let (limits, estimate) = (*limits, Estimate::Measured);
+        placement::Room { catalogue, observed, limits, snapshots, reservable, estimate }
+    }
+
+    /// The room if all used space of the drives with trash turned out to be the trash's.
+    pub(crate) fn at_best(&self) -> placement::Room<'_> {
+        placement::Room { estimate: Estimate::UpperBound, ..self.room() }
+    }
+
+    /// Observes for as long as `patience` says. It gets the time that disks need to apply their logs.
+    pub(crate) async fn settled<F: Future<Output = Self>>(
+        observe: impl Fn() -> F,
+        patience: impl Fn(&Self, Duration) -> Duration,
+    ) -> Self {
+        let began = Instant::now();
+        loop {
+            let facts = observe().await;
+            if began.elapsed() >= patience(&facts, MEASURE_MAX) {
+                return facts;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Says how `need` would fit. It waits a little before a refusal that a later measurement may lift.
+    pub(crate) async fn fit<F: Future<Output = Self>>(
+        observe: impl Fn() -> F,
+        need: Need<'_>,
+    ) -> Result<Fit, Obstacle> {
+        let patience =
+            |facts: &Self, measure_max| match facts.room().fit(need).map_err(|it| it.nearest()) {
+                Err(Some(Refusal::Unavailable)) if !facts.snapshots.is_empty() => ANSWER_MAX,
+                Err(Some(Refusal::Reserved { .. })) => measure_max,
+                Err(_) if facts.at_best().fit(need).is_ok() => measure_max,
+                _ => Duration::ZERO,
+            };
+        Self::settled(observe, patience).await.room().fit(need)
+    }
+}
 
 impl Cluster {
+    /// The facts about the drives of `volumes`, of which a request first takes `snapshots`. They list no disk
+    /// as open, so they let no replica move.
+    pub(crate) async fn room_around(&self, volumes: &[Volume], snapshots: &[Volume]) -> RoomFacts {
+        let copies = || volumes.iter().flat_map(Volume::copies);
+        let drives = BTreeSet::from_iter(copies().map(|it| it.disk.drive()));
+        let scope = Scope::everything(BTreeSet::from_iter(copies().map(|it| it.node)));
+        let (reservable, reports) = tokio::join!(
+            self.reservable(snapshots, |it| drives.contains(&it)),
+            self.disk_space(&scope)
+        );
+        let observed = ObservedState {
+            spaces: utilizations(&reports),
+            held_bytes: reports.into_iter().flat_map(|it| it.replicas).collect(),
+            ..ObservedState::default()
+        };
+        let (catalogue, limits, snapshots) =
+            (self.catalogue(), FillLimits::default(), snapshots.to_vec());
+        RoomFacts { catalogue, observed, limits, snapshots, reservable }
+    }
+
+    /// Whether the drives of an existing volume could reserve its size, once the trash has given way.
+    pub(crate) async fn could_claim(&self, volume: &Volume) -> bool {
+        let Some(held) = self.volume(volume.id) else { return false };
+        let need = Need::Growth { volume: &held, size_bytes: volume.size_bytes, reserve: true };
+        RoomFacts::fit(|| self.room_around(std::slice::from_ref(&held), &[]), need).await.is_ok()
+    }
+
     /// Tells a disk's node that `volume` waits for room. The node measures the disk itself, so
     /// callers repeat the request for as long as they wait.
     pub(crate) async fn request_room(&self, disk: DiskId, room: Room, volume: &VolumeName) {

@@ -7,8 +7,8 @@ use crate::{
 };
 use holdfast_engine::runtime::DiskStatus;
 use holdfast_meta::{
-    Catalogue, Command, ComputeChange, DiskClaim, DiskSpec, MetaStatus, NodeSpec, ProposeError,
-    REINSTALLED_TAG, Rejected, ReplicaLabel, TagOwner,
+    Catalogue, Command, ComputeChange, DiskClaim, DiskSpec, FeatureLevel, MetaStatus, NodeSpec,
+    ProposeError, ProvisioningChange, REINSTALLED_TAG, Rejected, ReplicaLabel, TagOwner,
 };
 use holdfast_replica::VolumeReport;
 use holdfast_types::{DriveId, NodeId, advice};
@@ -229,10 +229,19 @@ async fn end_reinstallation(cluster: &Cluster) {
     }
 }
 
-/// Publishes the configured tags of this node and its disks. The next call retries after a failure.
+/// Publishes the configured role and tags of this node and its disks. The next call retries after a failure.
 pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig) {
     end_reinstallation(cluster).await;
     let catalogue = cluster.catalogue();
+    let (me, is_tie_breaker) = (cluster.me.id, placement.is_tie_breaker);
+    if catalogue.node(me).is_some_and(|it| it.is_tie_breaker != is_tie_breaker)
+        && catalogue.feature_level() >= FeatureLevel::V9
+    {
+        let role = Command::Provisioning(ProvisioningChange::TieBreaker(me, is_tie_breaker));
+        if let Err(error) = cluster.propose(role).await {
+            return tracing::debug!(%error, "cannot register the node's role yet");
+        }
+    }
     let mine = catalogue.drives().filter(|disk| disk.node == cluster.me.id);
     let disks = mine.map(|disk| {
         let (path, tags) = (Path::new(&disk.path), &placement.disk_tags);

@@ -29,6 +29,8 @@ pub(crate) enum ReservedQuery {
     Release(SpaceClaim),
     /// Lists the reserved bytes that each disk lacks.
     Shortfalls,
+    /// Answers like a claim, and neither makes it nor hastens the drive's log. It needs feature level 9.
+    Assess(SpaceClaim),
 }
 
 /// The space that one volume needs on one drive.

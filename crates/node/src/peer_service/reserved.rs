@@ -14,6 +14,7 @@ pub(super) async fn answer(
     let shard = &cluster.shard;
     Ok(match query {
         ReservedQuery::Claim(claim) => SpaceResponse::Claim(make(cluster, &claim).await?),
+        ReservedQuery::Assess(claim) => SpaceResponse::Claim(assess(cluster, &claim).await?),
         ReservedQuery::Release(SpaceClaim { purpose, parts, .. }) => {
             for (part, sizes) in parts {
                 shard.change_disk(part, move |it| it.release_claim(purpose, &sizes)).await?;

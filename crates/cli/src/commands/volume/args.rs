@@ -277,7 +277,7 @@ pub(crate) struct VolumeOptions {
     /// Logical block size, 512 or 4096.
     #[arg(long, value_name = "BYTES", default_value = "512", value_parser = block_size)]
     pub(crate) block_size: u32,
-    /// Number of replicas, each on a different node [default: 3, or the number of nodes if smaller]
+    /// Number of replicas, each on a different node [default: see `cluster defaults`]
     #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
     pub(crate) replicas: Option<u8>,
     /// Number of replicas that must store a write before it is acknowledged [default: 1, or see

@@ -26,6 +26,8 @@ pub(crate) struct Cluster {
     pub(crate) default_trash_s: Option<u64>,
     /// See [`crate::Catalogue::overcommit_percent`].
     pub(crate) overcommit_percent: Option<u32>,
+    /// See [`crate::Catalogue::default_replicas`].
+    pub(crate) default_replicas: Option<u8>,
     /// See [`crate::Catalogue::last_gap`].
     pub(crate) outdated_at: crate::Incarnation,
 }
@@ -46,5 +48,6 @@ fields!(Cluster {
         40 => outdated_at,
         57 => default_trash_s,
         80 => overcommit_percent,
+        81 => default_replicas,
     }
 });

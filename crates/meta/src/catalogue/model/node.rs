@@ -27,6 +27,8 @@ pub struct Node {
     pub added_tags: Tags,
     /// The node uses volumes, but has no disks and is not a member of the Raft group.
     pub is_compute: bool,
+    /// The node votes in the metadata group, and gets no replicas.
+    pub is_tie_breaker: bool,
     /// The key of a restricted node, which is a compute node that the trust store does not list.
     pub restricted_key: Option<Fingerprint>,
     /// How often a token has replaced that key. Unlike a renewal, this ends the node's connections.
@@ -49,5 +51,6 @@ fields!(Node {
         10 => is_compute,
         15 => restricted_key,
         16 => replacements,
+        17 => is_tie_breaker,
     }
 });

@@ -208,6 +208,7 @@ fn placement_obeys_tags_and_hard_zones_or_suggests_a_remedy() {
     catalogue.apply(&Command::SetPlacementRules { volume: VOLUME, rules: both }).unwrap();
     let obstacle = |catalogue: &Catalogue| {
         placement::obstacle(catalogue, catalogue.volume(VOLUME).unwrap().lowest_stripe())
+            .map(|it| it.to_string())
     };
     assert!(obstacle(&catalogue).unwrap().contains("--zone"));
     catalogue.apply(&give(TagOwner::Node(node_id(4)), &["ssd"], &[])).unwrap();

@@ -55,10 +55,13 @@ fn the_limit_is_named_if_it_blocks_a_rebuild_or_a_drain() {
     catalogue.apply(&create("other", 2, vec![member(4)])).unwrap();
     let stripe = catalogue.volume(VOLUME).unwrap().lowest_stripe();
     assert_eq!(placement::obstacle(&catalogue, stripe), None);
-    let cause = placement::limit_obstacle(&catalogue, stripe, &|it| it.node == node_id(1)).unwrap();
+    let unmeasured = || (ObservedState::default(), FillLimits::default());
+    let is_down = |it: &ReplicaMember| it.node == node_id(1);
+    let cause = placement::observed_obstacle(&catalogue, stripe, &is_down, &|_| true, unmeasured);
+    let cause = cause.unwrap().to_string();
     assert!(cause.contains("overcommitment of 100 %"), "{cause}");
 
     catalogue.apply(&Command::DrainDisk { disk: disk_id(1).drive(), draining: true }).unwrap();
     let stripe = catalogue.volume(VOLUME).unwrap().lowest_stripe();
-    assert_eq!(placement::obstacle(&catalogue, stripe), Some(cause));
+    assert_eq!(placement::obstacle(&catalogue, stripe).unwrap().to_string(), cause);
 }

@@ -3,6 +3,7 @@
 
 mod cases;
 mod exhaustive;
+mod groups;
 mod properties;
 pub(crate) mod scaling;
 
@@ -78,7 +79,7 @@ impl Cluster {
         let (index, stripes) = (self.volumes.len(), vec![Stripe::default(); new.stripes.len()]);
         let mut empty = self.clone();
         empty.volumes.push(Volume { stage: Stage::New, stripes, ..new.clone() });
-        let layout = empty.planner().create(index)?;
+        let layout = empty.planner().create(index).map_err(|it| it.refusals[0].1)?;
         for (stripe, places) in layout.iter().enumerate() {
             places.iter().for_each(|to| empty.build(StripeAt { volume: index, stripe }, *to));
         }
@@ -122,7 +123,8 @@ impl Cluster {
             let free_bytes = drive.capacity_bytes.saturating_sub(used_bytes);
             let space = DiskUtilization { used_bytes, free_bytes };
             for part in &mut drive.parts {
-                (part.is_open, part.is_full) = (!space.reaches(85), space.reaches(89));
+                part.closure = space.reaches(85).then_some(Refusal::Full);
+                part.is_full = space.reaches(89);
                 part.space = Some(space);
             }
         }
@@ -150,7 +152,7 @@ impl Cluster {
     fn build(&mut self, at: StripeAt, to: PartAt) {
         let (volume, drive) = (&self.volumes[at.volume], &self.drives[to.drive]);
         let (stripe, node) = (&volume.stripes[at.stripe], &self.nodes[drive.node]);
-        assert!(drive.parts[to.part].is_open && !drive.is_stalled);
+        assert!(drive.parts[to.part].closure.is_none() && !drive.is_stalled);
         assert!(volume.tags.is_subset(&drive.tags));
         assert!(stripe.replicas.iter().all(|it| it.part != to));
         let is_within =

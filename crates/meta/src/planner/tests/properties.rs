@@ -58,6 +58,8 @@ fn check_random_clusters(seeds: u64) {
             if rng.percent(60) || cluster.create(new.clone()).is_err() {
                 add_anywhere(&mut cluster, rng, new);
             }
+            let index = cluster.volumes.len() - 1;
+            cluster.volumes[index].is_in_use = !(seed as usize + index).is_multiple_of(3);
         }
         cluster.nodes[1].admission = [Admission::Open, Admission::Cordoned][rng.within(0..=1)];
         let most = 3 * cluster.all_stripes().map(|it| it.1.replicas).sum::<usize>();

@@ -70,8 +70,12 @@ async fn add_here(
     is_anonymous: bool,
 ) -> Result<DriveId, ErrorBody> {
     let cluster = &context.cluster;
-    let addition =
-        plan::addition(add, Host { is_compute: cluster.meta.is_compute(), is_anonymous })?;
+    let is_tie_breaker =
+        cluster.catalogue().node(cluster.me.id).is_some_and(|it| it.is_tie_breaker);
+    let addition = plan::addition(
+        add,
+        Host { is_compute: cluster.meta.is_compute(), is_tie_breaker, is_anonymous },
+    )?;
     lists::require_writable(context).await?;
     if addition.take_over {
         errors::require_level(cluster, FeatureLevel::V2).await?;

@@ -12,6 +12,7 @@ use holdfast_types::NodeId;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Host {
     pub(super) is_compute: bool,
+    pub(super) is_tie_breaker: bool,
     /// The request comes from a peer of a plain cluster, which is not authenticated.
     pub(super) is_anonymous: bool,
 }
@@ -31,6 +32,9 @@ pub(super) fn addition(add: AddDisk, host: Host) -> Result<Addition, Refusal> {
     }
     if host.is_compute {
         return Err(Refusal::ComputeNode);
+    }
+    if host.is_tie_breaker {
+        return Err(Refusal::TieBreaker);
     }
     if !add.path.starts_with('/') {
         return Err(Refusal::RelativePath(add.path));
@@ -276,13 +280,15 @@ mod tests {
             addition(add, host).err()
         };
         let (storage, anonymous) =
-            (Host::default(), Host { is_anonymous: true, is_compute: false });
+            (Host::default(), Host { is_anonymous: true, ..Host::default() });
         assert_eq!(refusal("/d", None, anonymous), None);
         assert_eq!(refusal("/d", Some("x"), anonymous), Some(Refusal::UnauthenticatedOverwrite));
         assert_eq!(
             refusal("/d", None, Host { is_compute: true, ..storage }),
             Some(Refusal::ComputeNode)
         );
+        let tie_breaker = Host { is_tie_breaker: true, ..storage };
+        assert_eq!(refusal("/d", None, tie_breaker), Some(Refusal::TieBreaker));
         assert_eq!(refusal("d", None, storage), Some(Refusal::RelativePath("d".into())));
         assert!(matches!(refusal("/d\n", None, storage), Some(Refusal::Malformed(_))));
         assert!(matches!(refusal("/d", Some("x"), storage), Some(Refusal::Malformed(_))));

@@ -9,6 +9,8 @@ pub(super) enum Refusal {
     UnauthenticatedOverwrite,
     #[error("a compute node cannot have disks")]
     ComputeNode,
+    #[error("a tie-breaker gets no replicas")]
+    TieBreaker,
     #[error("{0} is not an absolute path")]
     RelativePath(String),
     /// A parser has explained what is wrong with the path or with a fingerprint.
@@ -38,7 +40,7 @@ impl From<Refusal> for ErrorBody {
             Refusal::UnauthenticatedOverwrite => {
                 "send the request to the disk's own node (--api), or use that node's console"
             }
-            Refusal::ComputeNode => "restart it with --role storage first",
+            Refusal::ComputeNode | Refusal::TieBreaker => "restart it with --role storage first",
             Refusal::RelativePath(_) => "give one that begins with /",
             Refusal::Malformed(_) => "",
             Refusal::Foreign { .. } => {

@@ -9,6 +9,7 @@ use super::{failed, find, propose, rejected};
 use crate::{
     api::{
         creation, errors,
+        trash::room,
         volumes::{self, Request},
     },
     cluster::Cluster,
@@ -22,7 +23,8 @@ use crate::{
 use holdfast_api::types::{CreateVolume, ErrorBody, Reason, VolumeSource};
 use holdfast_meta::{
     COPY_LABEL, FeatureLevel, NewClone, Snapshot, SnapshotChange, SnapshotLabel, SnapshotRejection,
-    Volume, VolumeName, VolumeSettings, VolumeSummary, placement::Wishes,
+    Volume, VolumeName, VolumeSettings, VolumeSummary,
+    placement::{Need, PlacementRequest, Wishes},
 };
 use holdfast_types::{NodeId, SnapshotId};
 use plan::{Method, Plan, Source};
@@ -75,17 +77,13 @@ async fn create_new(
     let cluster = &context.cluster;
     let source = observe(cluster, source)?;
     let planned = plan::plan(&cluster.catalogue(), name, create, &source);
-    let Plan { method, size_bytes, level, needs_trial_claim } =
-        planned.map_err(|refusal| refusal.answer(cluster))?;
+    let Plan { method, size_bytes, level } = planned.map_err(|refusal| refusal.answer(cluster))?;
     errors::require_level(cluster, level).await?;
-    if needs_trial_claim {
-        require_room(cluster, &source.volume, size_bytes).await?;
-    }
     match method {
         Method::Share(settings) => {
             let near = create.near.as_deref().and_then(|it| errors::node(cluster, Some(it)).ok());
             let clone = VolumeSummary { size_bytes, ..fresh(name.clone(), &source.volume) };
-            share(cluster, clone, &settings, near, source).await
+            share(context, clone, &settings, near, source).await
         }
         Method::Copy(request) => copy(context, *request, source).await,
     }
@@ -93,19 +91,23 @@ async fn create_new(
 
 /// Creates a clone that shares the blocks of its source.
 async fn share(
-    cluster: &Cluster,
+    context: &NodeContext,
     clone: VolumeSummary,
     settings: &VolumeSettings,
     near: Option<NodeId>,
     Source { volume: source, snapshot }: Source,
 ) -> Result<Option<String>, ErrorBody> {
+    let (cluster, replicas, reserve) = (&context.cluster, settings.replicas, settings.reserve);
+    let need = Need::Clone { source: &source, replicas, size_bytes: clone.size_bytes, reserve };
+    let fit = room::require_for_clone(context, (&source, snapshot.is_none()), need).await?;
     let snapshot = match snapshot {
         Some(snapshot) => snapshot,
         None => take_snapshot(cluster, &source, &SnapshotLabel::default()).await?,
     };
     let (id, name) = (clone.id.volume(), clone.name.clone());
-    let (rules, replicas) = (settings.rules.clone(), settings.replicas);
+    let rules = settings.rules.clone();
     let wishes = Wishes { near, group: settings.spread_group.as_ref(), reserve: false };
+    let wishes = (wishes, &fit.short_nodes);
     let created = async {
         let members = choose_members(cluster, &snapshot, &source, &rules, wishes, replicas).await;
         let members = members.map_err(|error| failed(cluster, error))?;
@@ -135,6 +137,16 @@ async fn copy(
     Source { volume: source, snapshot }: Source,
 ) -> Result<Option<String>, ErrorBody> {
     let (cluster, is_own) = (&context.cluster, snapshot.is_none());
+    // The trash may give way to the snapshot or to its view, so a refusal must come first.
+    let new = Box::pin(volumes::rehearse(context, &request)).await?;
+    let (stripes, reserve) =
+        (new.volume.id.stripe_count(), request.inherited.as_ref().is_some_and(|it| it.reserve));
+    let (replicas, size_bytes) =
+        (new.volume.members.len() as u8, new.volume.size_bytes.div_ceil(stripes.into()));
+    let stripe = PlacementRequest { replicas, size_bytes, rules: &new.rules };
+    let need =
+        Need::Volume { request: stripe, stripes, wishes: Wishes { reserve, ..Wishes::default() } };
+    room::require_for_clone(context, (&source, is_own), need).await?;
     let from = snapshot.as_ref().and_then(Snapshot::full_name).unwrap_or(source.name.clone());
     let snapshot = match snapshot {
         Some(snapshot) => {
@@ -146,8 +158,6 @@ async fn copy(
             snapshot
         }
         None => {
-            // The trash may give way to the snapshot, so a refusal must come first.
-            Box::pin(volumes::rehearse(context, &request)).await?;
             let label = SnapshotLabel {
                 name: format!("clone-{:.8}", SnapshotId::random().to_string()).parse().ok(),
                 labels: [(COPY_LABEL.to_owned(), request.name.to_string())].into(),
@@ -167,25 +177,6 @@ async fn copy(
     cluster.events.record(format!("volume {}: cloned from {from}", request.name));
     let copying = "the clone is usable, and copies its data in the background";
     Ok(volumes::both(Some(copying.to_owned()), notice))
-}
-
-/// Refuses a reserved clone whose snapshot would take from the trash without leaving space for the clone.
-async fn require_room(
-    cluster: &Cluster,
-    source: &Volume,
-    size_bytes: u64,
-) -> Result<(), ErrorBody> {
-    let purpose = holdfast_replica::ClaimPurpose::Snapshot;
-    let stripe_bytes = size_bytes.div_ceil(source.id.stripe_count().into());
-    if Box::pin(cluster.could_claim_all(std::slice::from_ref(source), purpose, stripe_bytes)).await
-    {
-        return Ok(());
-    }
-    let cause = format!(
-        "the available disks of volume {} cannot reserve space for both a snapshot and a clone",
-        source.name
-    );
-    Err(failed(cluster, create::CreateError::Reserved(cause)))
 }
 
 /// Creates the read-only clone that is the view of `snapshot`, and waits for a quorum of its

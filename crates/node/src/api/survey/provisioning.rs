@@ -39,14 +39,19 @@ pub(super) fn unmet(catalogue: &Catalogue) -> Vec<(VolumeId, TaskKind, String)> 
     let mut unmet = placement::unmet(catalogue);
     // A shared node implies a shared zone.
     unmet.dedup_by(|later, earlier| later.0.id == earlier.0.id && later.1 == Rule::GroupZones);
-    let tasks = unmet.into_iter().filter_map(|(volume, rule)| {
-        let (kind, state) = describe(catalogue, volume, rule)?;
+    let tasks = unmet.into_iter().filter_map(|(volume, rule, could_spread)| {
+        let (kind, state) = describe(catalogue, volume, rule, could_spread)?;
         Some((volume.id, kind, state))
     });
     tasks.collect()
 }
 
-fn describe(catalogue: &Catalogue, volume: &Volume, rule: Rule) -> Option<(TaskKind, String)> {
+fn describe(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    rule: Rule,
+    could_spread: bool,
+) -> Option<(TaskKind, String)> {
     if rule == Rule::Locality {
         let node = catalogue.node(catalogue.local_replica_node(volume)?)?;
         let kind = if node.is_compute { "compute node" } else { "node" };
@@ -60,7 +65,8 @@ fn describe(catalogue: &Catalogue, volume: &Volume, rule: Rule) -> Option<(TaskK
         let shared = other.copies().filter_map(|it| place(it.node)).find(|it| own.contains(it))?;
         Some((&other.name, shared))
     })?;
-    let kind = if is_node && volume.settings.replicas == 1 {
+    // A group with more members than nodes has to share some, so that is only a note.
+    let kind = if could_spread && volume.settings.replicas == 1 {
         TaskKind::SharedNode
     } else {
         TaskKind::SpreadGroup

@@ -124,6 +124,7 @@ impl Finder<'_> {
         for stripe in catalogue.stripes().filter(|it| has_health(it.volume)) {
             let has_rules = stripe.volume.settings.rules != PlacementRules::default();
             let obstacle = has_rules.then(|| placement::obstacle(catalogue, stripe)).flatten();
+            let obstacle = obstacle.map(|it| it.to_string());
             let moves = !stripe.replica_moves.is_empty()
                 || stripe.set.members.len() > stripe.volume.settings.replicas.into();
             if let Some(state) =

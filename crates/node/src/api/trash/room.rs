@@ -1,30 +1,28 @@
-//! Lets the trash give way to a new volume.
+//! Asks whether a new volume would fit, and lets the trash give way to it.
 
 use crate::{
-    cluster::Cluster,
+    api::errors,
+    cluster::RoomFacts,
     context::NodeContext,
     controllers::{repair::RepairController, trash::unrestored_on},
     peer::Room,
 };
+use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_meta::{
-    Catalogue, Command, Creation, Fullness, InitialSetting, MEMBERS_MAX, PartRef, VolumeName,
-    placement::{self, PlacementRequest},
-    repair_controller::{
-        DiskUtilization, shortfall_bytes,
-        trash::{Estimate, emptied},
-    },
+    Catalogue, Command, Fullness, InitialSetting, MEMBERS_MAX, PartRef, Rejected, Volume,
+    VolumeName,
+    placement::{self, Fit, Need, PlacementRequest, Wishes},
+    planner::Refusal,
 };
 use holdfast_types::DiskId;
 use std::{
-    collections::BTreeMap,
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 /// How long a creation waits for space. With its other steps, it stays within a client's timeout.
 const WAIT_MAX: Duration = Duration::from_secs(40);
-/// How long an idle disk takes to apply its log, after which its volumes are measured exactly.
-const MEASURE_MAX: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The replicas of a new volume.
@@ -33,30 +31,22 @@ pub(in crate::api) struct Wanted<'a> {
     pub(in crate::api) request: PlacementRequest<'a>,
     /// The volume is refused with fewer replicas than this.
     pub(in crate::api) fewest: u8,
+    pub(in crate::api) stripes: u8,
+    pub(in crate::api) reserve: bool,
 }
 
-/// The disks that would take more replicas of a new volume if their trash gave way.
+/// The disks that would take more replicas of a new volume if their trash gave way. The volume then fits,
+/// with its reservation.
 pub(in crate::api) struct Opening {
     disks: Vec<DiskId>,
     /// The number of replicas that would then fit.
     replicas: u8,
     /// The catalogue in which those disks are open.
     pub(in crate::api) catalogue: Catalogue,
-    /// The space of each disk without its trash.
-    spaces: BTreeMap<DiskId, DiskUtilization>,
+    working: BTreeSet<DiskId>,
 }
 
 impl Opening {
-    /// Whether the drives would have the space that `new` reserves.
-    pub(in crate::api) async fn covers(&self, cluster: &Cluster, new: &Creation) -> bool {
-        let mut after = self.catalogue.clone();
-        let applied = after.apply(&Command::CreateVolume(Box::new(new.clone())));
-        match applied.ok().and(after.volume(new.volume.id)) {
-            Some(volume) => cluster.could_claim(volume).await,
-            None => false,
-        }
-    }
-
     /// Waits while the trash gives way, and returns the catalogue in which to place the replicas. The
     /// caller has found that nothing else keeps the volume from being created.
     pub(in crate::api) async fn make(
@@ -75,17 +65,16 @@ impl Opening {
         loop {
             let catalogue = cluster.catalogue();
             let is_open = |disk: PartRef<'_>| placement::accepts(&catalogue, disk, false);
-            let is_closed = |disk: &DiskId| catalogue.part(*disk).is_some_and(|it| !is_open(it));
+            let has_open_part = |it: PartRef<'_>| it.drive.parts().any(is_open);
+            let is_closed =
+                |disk: &DiskId| catalogue.part(*disk).is_some_and(|it| !has_open_part(it));
             let closed: Vec<_> = self.disks.iter().copied().filter(is_closed).collect();
-            let fits_with = |opened: &[DiskId]| {
-                let works = |disk: PartRef<'_>| {
-                    self.spaces.contains_key(&disk.id)
-                        && (is_open(disk) || opened.contains(&disk.id))
-                };
-                placement::check(&catalogue, request, &works).is_ok()
+            let works = |disk: PartRef<'_>| {
+                self.working.contains(&disk.id) && (is_open(disk) || closed.contains(&disk.id))
             };
             // Another disk may have closed meanwhile, so that the trash would give way in vain.
-            if fits_with(&[]) || !fits_with(&closed) || began.elapsed() > WAIT_MAX {
+            let is_in_vain = placement::check(&catalogue, request, &works).is_err();
+            if closed.is_empty() || is_in_vain || began.elapsed() > WAIT_MAX {
                 return catalogue;
             }
             for disk in closed {
@@ -96,80 +85,91 @@ impl Opening {
     }
 }
 
+/// The facts for a request that first takes `snapshots`, and that may `reserve` space itself.
+pub(in crate::api) async fn observe(
+    context: &NodeContext,
+    snapshots: &[Volume],
+    reserve: bool,
+) -> RoomFacts {
+    let (cluster, catalogue) = (&context.cluster, context.cluster.catalogue());
+    let is_asked = |drive| {
+        let mut copies =
+            snapshots.iter().filter(|it| it.has_reserved_space()).flat_map(Volume::copies);
+        reserve || copies.any(|it| it.disk.drive() == drive)
+    };
+    let (mut observed, reservable) = tokio::join!(
+        Box::pin(RepairController::observe_cluster(cluster, context.rules, &catalogue)),
+        cluster.reservable(snapshots, is_asked)
+    );
+    // A running restore may close a disk before the trash has opened the others.
+    for drive in catalogue.drives() {
+        observed.expect_data(drive.id, unrestored_on(&catalogue, drive.id, &observed.held_bytes));
+    }
+    let (limits, snapshots) = (context.rules.fill_limits, snapshots.to_vec());
+    RoomFacts { catalogue, observed, limits, snapshots, reservable }
+}
+
+/// Refuses a clone that would not fit, before the trash gives way to one of its steps. The first step may be
+/// a snapshot of `source`.
+pub(in crate::api) async fn require_for_clone(
+    context: &NodeContext,
+    (source, takes_snapshot): (&Volume, bool),
+    need: Need<'_>,
+) -> Result<Fit, ErrorBody> {
+    let (cluster, reserve) = (&context.cluster, need.reserves());
+    let has_choice =
+        matches!(need, Need::Clone { replicas, .. } if replicas < source.settings.replicas);
+    let is_limited = reserve || cluster.catalogue().overcommit_percent().is_some();
+    // Without a trash, the clone's own steps refuse it at no cost.
+    if !is_limited || cluster.catalogue().trash().next().is_none() && !has_choice {
+        return Ok(Fit::default());
+    }
+    let snapshots = Vec::from_iter(takes_snapshot.then(|| source.clone()));
+    let fit = Box::pin(RoomFacts::fit(|| observe(context, &snapshots, reserve), need)).await;
+    fit.map_err(|obstacle| match obstacle.nearest() {
+        Some(Refusal::Reserved { .. } | Refusal::Unavailable) if takes_snapshot => {
+            let message = format!(
+                "cannot take the snapshot: the available disks of volume {} cannot reserve space for both a \
+                 snapshot and a clone",
+                source.name
+            );
+            ErrorBody::new(ErrorCode::Conflict, message, "").because(Reason::NoSpace)
+        }
+        _ => errors::refused(cluster, Rejected::from(obstacle).into()),
+    })
+}
+
 /// Finds the disks on which the trash would have to give way. It changes nothing.
 pub(in crate::api) async fn opening(context: &NodeContext, wanted: Wanted<'_>) -> Option<Opening> {
-    let (cluster, began, Wanted { request, fewest }) = (&context.cluster, Instant::now(), wanted);
-    loop {
-        let catalogue = cluster.catalogue();
-        let is_open = |disk: PartRef<'_>| placement::accepts(&catalogue, disk, false);
-        if catalogue.trash().next().is_none()
-            || usize::from(request.replicas) > MEMBERS_MAX
-            || catalogue.parts().all(|it| it.fullness == Fullness::Normal)
-            || placement::check(&catalogue, request, &is_open).is_ok()
-        {
-            return None;
-        }
-        let mut observed =
-            RepairController::observe_cluster(cluster, context.rules, &catalogue).await;
-        // A running restore may close a disk before the trash has opened the others.
-        for drive in catalogue.drives() {
-            observed
-                .expect_data(drive.id, unrestored_on(&catalogue, drive.id, &observed.held_bytes));
-        }
-        let limits = |disk: PartRef<'_>| {
-            catalogue.fill_limits(disk.id.drive()).unwrap_or(context.rules.fill_limits)
-        };
-        // The catalogue learns only seconds later that a disk has become nearly full.
-        let is_open = |disk: PartRef<'_>| {
-            let (space, limit) = (observed.spaces.get(&disk.id), limits(disk).nearly_full);
-            is_open(disk) && space.is_none_or(|it| limit >= 100 || it.percent() < limit)
-        };
-        let most_with = |disks: &[DiskId]| {
-            let works = |disk: PartRef<'_>| {
-                observed.disks.contains_key(&disk.id) && (is_open(disk) || disks.contains(&disk.id))
-            };
-            let fits = |&replicas: &u8| {
-                placement::check(&catalogue, PlacementRequest { replicas, ..request }, &works)
-                    .is_ok()
-            };
-            (fewest..=request.replicas).rfind(fits).unwrap_or(0)
-        };
-        let opened = |estimate| {
-            let (after, emptied) = emptied(&catalogue, &observed, context.rules, estimate);
-            let opens = |disk: &PartRef<'_>| {
-                // The drive's node gives nothing up unless that ends this shortfall.
-                let is_enough = |it: &DiskUtilization| shortfall_bytes(*it, limits(*disk), 0) == 0;
-                !is_open(*disk)
-                    && emptied.spaces.get(&disk.id).is_some_and(is_enough)
-                    && after.part(disk.id).is_some_and(|it| placement::accepts(&after, it, false))
-            };
-            (
-                catalogue.parts().filter(opens).map(|disk| disk.id).collect::<Vec<_>>(),
-                emptied.spaces,
-            )
-        };
-        let (mut disks, spaces) = opened(Estimate::Measured);
-        let replicas = most_with(&disks);
-        if replicas < most_with(&opened(Estimate::UpperBound).0) && began.elapsed() < MEASURE_MAX {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            continue;
-        }
-        // Spare every disk that the volume can do without, beginning with the newest trash.
-        disks.sort_by_cached_key(|disk| {
-            catalogue
-                .expendable_stripes()
-                .position(|it| it.set.all().any(|it| it.disk.drive() == disk.drive()))
-        });
-        for at in (0..disks.len()).rev() {
-            let disk = disks.remove(at);
-            if most_with(&disks) < replicas {
-                disks.insert(at, disk);
-            }
-        }
-        let mut catalogue = Catalogue::clone(&catalogue);
-        for &disk in &disks {
-            catalogue.apply(&Command::NoteFullness { disk, fullness: Fullness::Normal }).ok()?;
-        }
-        return (!disks.is_empty()).then_some(Opening { disks, replicas, catalogue, spaces });
+    let (catalogue, Wanted { request, fewest, stripes, reserve }) =
+        (context.cluster.catalogue(), wanted);
+    let is_open = |disk: PartRef<'_>| placement::accepts(&catalogue, disk, false);
+    if catalogue.trash().next().is_none()
+        || usize::from(request.replicas) > MEMBERS_MAX
+        || catalogue.parts().all(|it| it.fullness == Fullness::Normal)
+        || !reserve
+            && catalogue.overcommit_percent().is_none()
+            && placement::check(&catalogue, request, &is_open).is_ok()
+    {
+        return None;
     }
+    let fit = |room: placement::Room<'_>| {
+        let replicas = room.most_replicas(request, fewest)?;
+        let (request, wishes) =
+            (PlacementRequest { replicas, ..request }, Wishes { reserve, ..Wishes::default() });
+        Some((replicas, room.fit(Need::Volume { request, stripes, wishes }).ok()?.gives_way))
+    };
+    let patience = |facts: &RoomFacts, measure_max| {
+        let [now, at_best] = [facts.room(), facts.at_best()].map(|it| fit(it).map(|it| it.0));
+        if now < at_best { measure_max } else { Duration::ZERO }
+    };
+    let facts = Box::pin(RoomFacts::settled(|| observe(context, &[], reserve), patience)).await;
+    let (replicas, drives) = fit(facts.room())?;
+    let disks = Vec::from_iter(drives.into_iter().flat_map(|it| it.parts()));
+    let mut catalogue = Catalogue::clone(&facts.catalogue);
+    for &disk in &disks {
+        catalogue.apply(&Command::NoteFullness { disk, fullness: Fullness::Normal }).ok()?;
+    }
+    let working = facts.observed.spaces.into_keys().collect();
+    (!disks.is_empty()).then_some(Opening { disks, replicas, catalogue, working })
 }

@@ -12,7 +12,7 @@ use crate::{
     peer::Subject,
 };
 use holdfast_api::types::{DiskFullness, DiskStatus, SHARE_STATE_LABEL, Transfer, VolumeState};
-use holdfast_meta::{LifecyclePhase, Node, StripeRef, Volume, placement};
+use holdfast_meta::{LifecyclePhase, Node, StripeRef, Volume};
 use holdfast_types::{DriveId, NodeId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -183,7 +183,6 @@ impl ClusterView {
             last: self.replica(replica.node, replica.replica).map(|held| held.last),
             doubt: stripe.doubts.get(&replica.replica).copied(),
         });
-        let is_short = stripe.set.all().count() < stripe.wanted_replicas().into();
         let report = stripe.volume.attached.and_then(|it| self.report(it.node));
         StripeEvidence {
             id: stripe.id,
@@ -203,9 +202,7 @@ impl ClusterView {
             replicas_wanted: stripe.wanted_replicas().into(),
             min_replicas: self.catalogue.minimum_in_force(stripe).into(),
             replicas: replicas.collect(),
-            placement_problem: is_short
-                .then(|| placement::obstacle(&self.catalogue, stripe))
-                .flatten(),
+            placement_problem: self.obstacle(stripe),
             waiting_maintenance: self.waiting_maintenance(stripe),
             qos: qos::to_api(stripe.volume),
             keys: Vec::new(),

@@ -114,6 +114,7 @@ async fn observe_and_plan(
         ids: (id, HistoryId::random()),
         working_disks: None,
         survey: Survey::default(),
+        room: None,
         wrapped_key: None,
     };
     loop {
@@ -125,6 +126,9 @@ async fn observe_and_plan(
             }
             Err(Unplanned::Needs(Need::Survey(nodes))) => {
                 survey(cluster, nodes, &mut facts.survey).await;
+            }
+            Err(Unplanned::Needs(Need::Room)) => {
+                facts.room = Some(Box::pin(room::observe(context, &[], true)).await);
             }
             Err(Unplanned::Needs(Need::Key)) => {
                 let key = volume_keys::generate(&context.security, id).await;
@@ -145,10 +149,12 @@ async fn plan_without_trash(
     let wanted = Wanted {
         request: plan::stripe(request, settings, settings.replicas),
         fewest: plan::fewest_replicas(request, settings),
+        stripes: request.stripes(),
+        reserve: settings.reserve,
     };
     let Some(opening) = room::opening(context, wanted).await else { return Ok(None) };
     match observe_and_plan(context, request, settings, &opening.catalogue).await {
-        Ok(new) if opening.covers(&context.cluster, &new).await => Ok(Some((opening, new))),
+        Ok(new) => Ok(Some((opening, new))),
         Err(error) if ![Reason::NoPlace, Reason::Exists].contains(&error.reason) => Err(error),
         _ => Ok(None),
     }

@@ -4,7 +4,10 @@
 //! further fact that it needs.
 
 use super::{Refusal, Request};
-use crate::{api::default_replicas, cluster::BrokenPaths};
+use crate::{
+    api::default_replicas,
+    cluster::{BrokenPaths, RoomFacts},
+};
 use holdfast_meta::{
     Catalogue, Command, Creation, Drive, FillLimits, MEMBERS_MAX, NewVolume, PartRef, Rejected,
     ReplicaMember, SchedulingState, VolumeSettings,
@@ -28,6 +31,8 @@ pub(super) struct Facts<'a> {
     pub(super) working_disks: Option<BTreeSet<DiskId>>,
     /// The answers to [`Need::Survey`].
     pub(super) survey: Survey,
+    /// The answer to [`Need::Room`].
+    pub(super) room: Option<RoomFacts>,
     /// The answer to [`Need::Key`].
     pub(super) wrapped_key: Option<String>,
 }
@@ -48,6 +53,8 @@ pub(super) enum Need {
     WorkingDisks,
     /// The health, the free space and the paths of these nodes.
     Survey(Vec<NodeId>),
+    /// What each drive could reserve, and what its trash holds.
+    Room,
     /// A new key for the volume.
     Key,
 }
@@ -141,8 +148,7 @@ fn first_count(
         let usable = |disk: PartRef<'_>| working.contains(&disk.id) && facts.is_open(disk);
         let fits =
             |count| placement::check(catalogue, stripe(request, settings, count), &usable).is_ok();
-        let (least, nodes) =
-            (settings.min_replicas.unwrap_or(1), catalogue.storage_nodes().count());
+        let (least, nodes) = (settings.min_replicas.unwrap_or(1), catalogue.replica_node_count());
         Ok(default_replicas::degraded(wanted, least, nodes, fits))
     } else if request.has_default_count() {
         Ok(default_replicas::available(catalogue).min(wanted))
@@ -161,14 +167,23 @@ fn choose_disks(
 ) -> Result<Vec<Vec<ReplicaMember>>, Unplanned> {
     let Facts { catalogue, survey, near, .. } = facts;
     let stripe = stripe(request, settings, count);
+    let wishes = Wishes { near: *near, group: settings.spread_group.as_ref(), reserve: true };
     let place = |observed: &ObservedState, reserve, usable: &dyn Fn(PartRef<'_>) -> bool| {
-        let wishes = Wishes { near: *near, group: settings.spread_group.as_ref(), reserve };
+        let wishes = Wishes { reserve, ..wishes };
         let space = (observed, facts.fill_limits);
         placement::place_volume(catalogue, space, stripe, request.stripes(), wishes, usable)
     };
     // Only the disks refuse a reservation, because they have the numbers and can purge their trash.
     let first = place(&ObservedState::default(), false, &|disk| facts.is_open(disk))
         .map_err(|cause| Unplanned::Refused(facts.blame_full_disks(cause)))?;
+    if settings.reserve && catalogue.trash().next().is_some() {
+        let room = facts.room.as_ref().ok_or(Unplanned::Needs(Need::Room))?.room();
+        let need = placement::Need::Volume { request: stripe, stripes: request.stripes(), wishes };
+        // The claims then go to the drives whose trash can meet them.
+        if let Some(fit) = room.fit(need).ok().filter(|it| !it.gives_way.is_empty()) {
+            return Ok(fit.layout);
+        }
+    }
     let members = first.concat();
     survey.require(members.iter().map(|it| it.node))?;
     if facts.are_sound(&members, stripe.size_bytes) {

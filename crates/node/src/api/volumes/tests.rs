@@ -74,6 +74,7 @@ fn create(
         ids: (VolumeId::random().with_stripes(request.stripes()), HistoryId::random()),
         working_disks: None,
         survey: Survey { healthy: working().collect(), ..Survey::default() },
+        room: None,
         wrapped_key: None,
     };
     loop {
@@ -86,6 +87,7 @@ fn create(
             Need::WorkingDisks => facts.working_disks = Some(working().collect()),
             Need::Survey(nodes) => facts.survey.asked.extend(nodes),
             Need::Key => facts.wrapped_key = Some("key".to_owned()),
+            Need::Room => unreachable!("these clusters have no trash"),
         }
         needs.push(need);
     }

@@ -6,14 +6,14 @@
 use super::{abandon::abandon, engine_nodes, propose};
 use crate::{
     clock::now,
-    cluster::{Cluster, SnapshotCallError},
+    cluster::{Cluster, RoomFacts, SnapshotCallError},
     peer::NodeReport,
 };
 use holdfast_api::types::ReplicaState;
 use holdfast_engine::runtime::{PAUSE_MS_MAX, SnapshotAction, SnapshotError};
 use holdfast_meta::{
     Catalogue, ProposeError, Rejected, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart,
-    SnapshotRejection, SnapshotStage, StripeRef, Volume, VolumeName,
+    SnapshotRejection, SnapshotStage, StripeRef, Volume, VolumeName, placement::Need,
 };
 use holdfast_replica::{ClaimPurpose, REPLICAS_PER_DISK_MAX};
 use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, VolumeId};
@@ -105,8 +105,8 @@ async fn attempt(
     }
     if catalogue.trash().next().is_some() {
         await_nodes(cluster, ids).await?;
-        Box::pin(require_room_for_group(cluster, &volumes)).await?;
     }
+    Box::pin(require_room_for_group(cluster, &volumes)).await?;
     let mut claims = Vec::new();
     let result = async {
         for volume in &volumes {
@@ -124,11 +124,13 @@ async fn attempt(
     result
 }
 
-/// Refuses a group for whose first volumes the trash would give way in vain.
+/// Refuses a group before it makes a claim. The trash would give way to its first volumes in vain, and a
+/// release would end the claim that all snapshots of a volume share.
 async fn require_room_for_group(cluster: &Cluster, volumes: &[Volume]) -> Result<(), CreateError> {
     let reserved = volumes.iter().filter(|it| it.has_reserved_space());
     let names = Vec::from_iter(reserved.map(|it| it.name.as_str()));
-    if names.len() < 2 || cluster.could_claim_all(volumes, ClaimPurpose::Snapshot, 0).await {
+    let observe = || cluster.room_around(volumes, volumes);
+    if names.len() < 2 || RoomFacts::fit(observe, Need::Snapshots).await.is_ok() {
         return Ok(());
     }
     Err(CreateError::Reserved(format!(

@@ -14,7 +14,7 @@ use holdfast_meta::{
 };
 use holdfast_replica::REPLICAS_PER_DISK_MAX;
 use holdfast_types::{Generation, HistoryId, NodeId, ReplicaId, VolumeId};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
@@ -46,7 +46,7 @@ pub(crate) async fn snapshot_view_of(
         snapshot,
         source,
         &source.settings.rules,
-        wishes,
+        (wishes, &BTreeSet::new()),
         source.settings.replicas,
     )
     .await?;
@@ -73,13 +73,13 @@ pub(crate) fn with_members(volume: VolumeSummary, members: Vec<ReplicaMember>) -
 }
 
 /// Chooses up to `count` new replicas on disks that have the snapshot. It prefers disks from which
-/// the replicas will not have to move.
+/// the replicas will not have to move, and avoids the `short_nodes`, which have no room for the clone.
 pub(crate) async fn choose_members(
     cluster: &Cluster,
     snapshot: &Snapshot,
     source: &Volume,
     rules: &PlacementRules,
-    wishes: Wishes<'_>,
+    (wishes, short_nodes): (Wishes<'_>, &BTreeSet<NodeId>),
     count: u8,
 ) -> Result<Vec<ReplicaMember>, CreateError> {
     check_space(cluster, std::slice::from_ref(source)).await?;
@@ -93,6 +93,9 @@ pub(crate) async fn choose_members(
     holders.retain(|it| catalogue.disk_totals(it.disk).volumes < REPLICAS_PER_DISK_MAX);
     if holders.is_empty() {
         return Err(CreateError::TooManyReplicas(source.name.clone()));
+    }
+    if holders.iter().any(|it| !short_nodes.contains(&it.node)) {
+        holders.retain(|it| !short_nodes.contains(&it.node));
     }
     holders.sort_by_key(|it| {
         let is_tagged = rules.tags.is_subset(&catalogue.disk_tags(it.disk));

@@ -134,7 +134,7 @@ pub(crate) struct StripeEvidence {
     pub(crate) replicas_wanted: usize,
     pub(crate) min_replicas: usize,
     pub(crate) replicas: Vec<ReplicaEvidence>,
-    pub(crate) placement_problem: Option<String>,
+    pub(crate) placement_problem: Option<holdfast_meta::placement::Obstacle>,
     /// The node of a detached volume's maintenance engine, if that does not serve yet, and its state.
     pub(crate) waiting_maintenance: Option<(NodeId, String)>,
     pub(crate) qos: VolumeQos,

@@ -9,7 +9,7 @@ use super::{
 use crate::peer::ObstacleKind;
 use crate::peer::TaskKind;
 use holdfast_api::types::{Cause, DiskFullness, Measurement, ReplicaState, Severity};
-use holdfast_meta::Doubt;
+use holdfast_meta::{Doubt, planner::Refusal};
 use holdfast_types::{NodeId, advice, size};
 
 pub(super) fn in_sync(volume: &StripeEvidence) -> Measurement {
@@ -337,8 +337,13 @@ fn out_of_sync(report: &mut Report<'_>, volume: &StripeEvidence, replica: &Repli
     } else {
         let (state, remedy) = obstacle(evidence, replica, &node);
         let summary = format!("Volume {name} lacks a replica: the replica on {node} is {state}.");
+        let remedy = match volume.placement_problem.as_ref().filter(|_| !volume.lacks_quorum()) {
+            Some(problem) => format!("{remedy} No disk can take it now. {}.", problem.remedy()),
+            None => remedy,
+        };
         Draft::new(Cause::Replica, severity, component, summary)
             .symptom(is_explained)
+            .facts(refusals(evidence, volume))
             .remedy(remedy)
     };
     let draft = draft.follows(report.failure_at(replica.components()));
@@ -428,12 +433,14 @@ fn obstacle(evidence: &Evidence, replica: &ReplicaEvidence, node: &str) -> (&'st
 /// Reports a replica that the volume should have and that no disk has taken.
 fn placement(report: &mut Report<'_>, volume: &StripeEvidence) {
     // Without a quorum, which has its own condition, nobody looks for a disk.
-    let awaits_quorum = volume.lacks_quorum() && volume.placement_problem.is_none();
+    let problem = volume.placement_problem.as_ref();
+    let lasting = problem.filter(|it| it.nearest() != Some(Refusal::Unavailable));
+    let awaits_quorum = volume.lacks_quorum() && lasting.is_none();
     if volume.replicas.len() >= volume.replicas_wanted || awaits_quorum {
         return;
     }
     let (name, have) = (&volume.name, volume.replicas.len());
-    if let (None, Some((node, state))) = (&volume.placement_problem, &volume.waiting_maintenance) {
+    if let (None, Some((node, state))) = (lasting, &volume.waiting_maintenance) {
         let (component, node) = (Component::Node(*node), report.evidence.name(*node));
         let summary = format!(
             "Volume {name} has {have} of {} replicas, and waits for its maintenance engine on {node}.",
@@ -462,13 +469,27 @@ fn placement(report: &mut Report<'_>, volume: &StripeEvidence) {
         summary,
     )
     .facts([in_sync(volume)])
-    .facts(volume.placement_problem.as_ref().map(|problem| measurement("reason", problem)))
+    .facts(refusals(report.evidence, volume))
     .remedy(format!(
-        "Add or uncordon a node, add a disk (`holdfast disk add`), or relax the volume's \
-             placement rules. `{show_volume}` lists them.",
+        "{}. `{show_volume}` lists the volume's placement rules.",
+        problem.map_or("If this persists, add a node or a disk (`holdfast disk add`)", |it| it
+            .remedy()),
         show_volume = advice::show_volume(&name)
     ));
     report.add_for(volume, draft);
+}
+
+/// The planner's reason why no disk takes a replica, and those of the disks that are nearest to taking it.
+fn refusals(evidence: &Evidence, volume: &StripeEvidence) -> Vec<Measurement> {
+    const DISKS_MAX: usize = 4;
+    let Some(problem) = &volume.placement_problem else { return Vec::new() };
+    let disks = problem
+        .drives
+        .iter()
+        .filter(|it| it.1 != Refusal::SameNode && evidence.disks.contains_key(&it.0));
+    let disks =
+        disks.map(|(id, why)| measurement(format!("disk {}", evidence.disk_name(*id)), why));
+    [measurement("reason", problem)].into_iter().chain(disks.take(DISKS_MAX)).collect()
 }
 
 fn missing_stripes(report: &mut Report<'_>, volume: &StripeEvidence) {

@@ -74,7 +74,7 @@ fn rule(kind: TaskKind) -> Option<Rule> {
             category: "volumes that are not spread",
             summary: "Volume {} is not apart from the other members of its spread group.",
             remedy: |_| {
-                "Add or uncordon a node with free space, in another zone if the cluster has zones. \
+                "Let a further node with free space take replicas, in another zone if the cluster has zones. \
                  The replicas then move by themselves."
                     .to_owned()
             },

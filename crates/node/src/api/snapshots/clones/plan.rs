@@ -10,7 +10,7 @@ use crate::{
 use holdfast_api::types::{CreateVolume, VolumeSource};
 use holdfast_meta::{
     Catalogue, CopyKind, FeatureLevel, MEMBERS_MAX, Rejected, SettingsPatch, Snapshot,
-    SnapshotRejection, Volume, VolumeName, VolumeSettings, VolumeSummary,
+    SnapshotRejection, Volume, VolumeName, VolumeSettings,
 };
 
 /// The volume that is cloned, and its snapshot unless the clone must take one.
@@ -25,9 +25,6 @@ pub(in crate::api) struct Plan {
     pub(in crate::api) size_bytes: u64,
     /// The feature level that the clone needs.
     pub(in crate::api) level: FeatureLevel,
-    /// Whether the drives must first confirm that they can reserve the space of both the snapshot and
-    /// the clone. The trash could otherwise give way to the snapshot in vain.
-    pub(in crate::api) needs_trial_claim: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -60,10 +57,6 @@ pub(in crate::api) fn plan(
     let stripes = create.stripes.unwrap_or(source.id.stripe_count());
     check_stripes(stripes)?;
     let level = required_level(&settings, stripes);
-
-    // The trash may give way to the snapshot and to the clone, so every refusal must come first.
-    let has_trash = catalogue.trash().next().is_some();
-    let claims_twice = has_trash && snapshot.is_none() && settings.reserve;
     if stripes != source.id.stripe_count() {
         let create = CreateVolume {
             size_bytes,
@@ -76,16 +69,9 @@ pub(in crate::api) fn plan(
         };
         let request = Request { inherited: Some(settings), ..Request::empty(name.clone(), create) };
         let method = Method::Copy(Box::new(request));
-        return Ok(Plan { method, size_bytes, level, needs_trial_claim: claims_twice });
+        return Ok(Plan { method, size_bytes, level });
     }
-    if has_trash {
-        let (name, replicas) = (name.clone(), settings.replicas);
-        let clone = VolumeSummary { name, size_bytes, replicas, ..source.summary() };
-        catalogue.check_overcommit_of_clone(source, &clone)?;
-    }
-    // A clone with fewer replicas avoids the drives that are short.
-    let needs_trial_claim = claims_twice && settings.replicas >= source.settings.replicas;
-    Ok(Plan { method: Method::Share(settings), size_bytes, level, needs_trial_claim })
+    Ok(Plan { method: Method::Share(settings), size_bytes, level })
 }
 
 /// The source's settings that a clone inherits, with those of the request.
@@ -103,7 +89,7 @@ fn settings(
     }
     if create.allow_degraded {
         // With a minimum above the number of nodes, writes would block until the cluster grows.
-        let nodes = u8::try_from(catalogue.storage_nodes().count()).unwrap_or(u8::MAX);
+        let nodes = u8::try_from(catalogue.replica_node_count()).unwrap_or(u8::MAX);
         let valid = settings.min_replicas.filter(|it| *it <= settings.replicas);
         settings.min_replicas = valid.map(|it| it.min(nodes)).or(settings.min_replicas);
     } else if settings.replicas > inherited.replicas || settings.rules != inherited.rules {

@@ -1,0 +1,47 @@
+//! Reports the room for new volumes of one kind.
+
+use super::{
+    default_replicas,
+    trash::room,
+    volumes::{Refusal, check_stripes},
+};
+use crate::{cluster::volume_settings::resolve, context::NodeContext};
+use holdfast_api::types::{Capacity, CapacityQuery, ErrorBody, VolumePatch};
+use holdfast_meta::{MEMBERS_MAX, VolumeSettings, placement::PlacementRequest};
+
+pub(super) async fn show(
+    context: &NodeContext,
+    asked: CapacityQuery,
+) -> Result<Capacity, ErrorBody> {
+    let cluster = &context.cluster;
+    let words = asked.tags.iter().flat_map(|it| it.split(',')).filter(|it| !it.is_empty());
+    let patch = VolumePatch {
+        replicas: asked.replicas,
+        tags: Some(words.map(str::to_owned).collect()),
+        zones: asked.zones,
+        ..VolumePatch::default()
+    };
+    let defaults =
+        VolumeSettings::new(default_replicas::wanted(context, &cluster.catalogue()), None);
+    let VolumeSettings { replicas, rules, .. } =
+        resolve(&patch, &defaults).map_err(|it| Refusal::from(it).answer(cluster))?;
+    let (stripes, reserve) = (asked.stripes.unwrap_or(1), asked.reserve == Some(true));
+    check_stripes(stripes).map_err(|it| it.answer(cluster))?;
+    if !(1..=MEMBERS_MAX).contains(&replicas.into()) {
+        return Err(Refusal::Replicas.answer(cluster));
+    }
+    let mut facts = Box::pin(room::observe(context, &[], false)).await;
+    if reserve {
+        facts.reservable = cluster.reservable_now().await;
+    }
+    let nodes = facts.catalogue.replica_node_count();
+    let fewest =
+        default_replicas::degraded(replicas, asked.min_replicas.unwrap_or(1), nodes, |_| false);
+    let request = PlacementRequest { replicas, size_bytes: 0, rules: &rules };
+    let found = facts.room().capacity((request, fewest), stripes, reserve);
+    let is_bounded = reserve || facts.catalogue.overcommit_percent().is_some();
+    Ok(Capacity {
+        available_bytes: found.available_bytes,
+        largest_bytes: is_bounded.then_some(found.largest_bytes),
+    })
+}
