@@ -1,7 +1,10 @@
 //! Moves the replicas of a volume off the disks on which it cannot grow (ADR 0128).
 
 use super::{errors, trash::room};
-use crate::{cluster::runner::Retry, context::NodeContext};
+use crate::{
+    cluster::{RoomFacts, runner::Retry},
+    context::NodeContext,
+};
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_meta::{Catalogue, Command, ProposeError, ReplicaMember, Volume, placement::Need};
 use holdfast_types::{DiskId, ReplicaId, StripeId, VolumeId};
@@ -55,6 +58,13 @@ pub(super) async fn with_moves<F: Future<Output = Result<(), ErrorBody>>>(
             }
         }
     }
+}
+
+/// Whether an existing volume could get a reservation, perhaps after moves or with the trash's space.
+pub(super) async fn could_reserve(context: &NodeContext, id: VolumeId) -> bool {
+    let Some(volume) = context.cluster.volume(id) else { return false };
+    let need = Need::Growth { volume: &volume, size_bytes: volume.size_bytes, reserve: true };
+    Box::pin(RoomFacts::fit(|| room::observe(context, &[], true), need)).await.is_ok()
 }
 
 fn is_moving(volume: &Volume) -> bool {

@@ -115,7 +115,7 @@ pub(crate) async fn answer(
                 Expect { if_id: Some(id), if_attachment: Some(attachment), ..Expect::default() };
             let what = format!("record the journal replay of volume {name}");
             let event = event(format!("node {}", node.name), what);
-            let change = async { settings::change(cluster, name, &expect, &patch).await.map(drop) };
+            let change = async { settings::change(context, name, &expect, &patch).await.map(drop) };
             audited(context, event, change).await
         }
         (Request::Open { volume: name, .. }, Permit::Holder(_, volume)) => {

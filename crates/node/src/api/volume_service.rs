@@ -42,9 +42,9 @@ impl VolumeApi for ApiService {
         change: ChangeLabels,
     ) -> ServiceFuture<'_, ()> {
         let patch = VolumePatch { labels: change.labels, ..VolumePatch::default() };
-        Box::pin(async move {
-            settings::change(&self.context.cluster, &name, &expect, &patch).await.map(drop)
-        })
+        Box::pin(
+            async move { settings::change(&self.context, &name, &expect, &patch).await.map(drop) },
+        )
     }
 
     fn volume(&self, name: String) -> ServiceFuture<'_, VolumeStatus> {
@@ -255,10 +255,10 @@ impl VolumeApi for ApiService {
         change: ChangeSettings,
     ) -> ServiceFuture<'_, SettingsChanged> {
         Box::pin(async move {
-            let (cluster, wanted) = (&self.context.cluster, &change.settings);
+            let (context, wanted) = (&self.context, &change.settings);
             let settings::Plan { patch, after } = match change.dry_run {
-                true => settings::rehearse(cluster, &name, &expect, wanted).await?,
-                false => settings::change(cluster, &name, &expect, wanted).await?,
+                true => settings::rehearse(context, &name, &expect, wanted).await?,
+                false => settings::change(context, &name, &expect, wanted).await?,
             };
             Ok(SettingsChanged {
                 volume: self.changed(&name, None).await?.volume,
@@ -273,7 +273,7 @@ impl ApiService {
     /// Serves a route that changes only some settings.
     fn set(&self, name: String, expect: Expect, patch: VolumePatch) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            settings::change(&self.context.cluster, &name, &expect, &patch).await?;
+            settings::change(&self.context, &name, &expect, &patch).await?;
             self.changed(&name, None).await
         })
     }

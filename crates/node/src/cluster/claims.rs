@@ -21,7 +21,7 @@ use tokio::{
 };
 
 /// How long a drive may be short before that counts. It applies its log and ends deletions meanwhile.
-pub(super) const SHORT_MAX: Duration = Duration::from_secs(3);
+const SHORT_MAX: Duration = Duration::from_secs(3);
 /// How long a claim waits for a busy node, or for an allocation, which then continues by itself.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// How long it waits for the trash to give way, which takes a commit and a checkpoint.

@@ -1,14 +1,8 @@
 //! Gathers the facts for "would this fit?" (ADR 0128), and asks the trash on any node's disk to give
 //! way (ADR 0105).
 
-use super::{
-    Cluster, REPORT_MAX, Scope,
-    claims::{ANSWER_MAX, SHORT_MAX},
-};
-use crate::{
-    peer::{PeerQuery, Room, SpaceQuery},
-    storage::space::utilizations,
-};
+use super::{Cluster, REPORT_MAX, Scope, claims::ANSWER_MAX};
+use crate::peer::{PeerQuery, Room, SpaceQuery};
 use holdfast_meta::{
     Catalogue, FillLimits, Volume, VolumeName,
     placement::{self, Fit, Need, Obstacle},
@@ -27,7 +21,7 @@ use std::{
 use tokio::time::{Instant, sleep};
 
 /// How long an idle disk takes to apply its log, after which its volumes are measured exactly.
-const MEASURE_MAX: Duration = SHORT_MAX.saturating_add(Duration::from_secs(1));
+const MEASURE_MAX: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Owns the facts of a [`placement::Room`].
@@ -83,31 +77,21 @@ impl RoomFacts {
 }
 
 impl Cluster {
-    /// The facts about the drives of `volumes`, of which a request first takes `snapshots`. They list no disk
-    /// as open, so they let no replica move.
-    pub(crate) async fn room_around(&self, volumes: &[Volume], snapshots: &[Volume]) -> RoomFacts {
+    /// The facts that [`Need::Snapshots`] of `volumes` depends on.
+    pub(crate) async fn room_for_snapshots(&self, volumes: &[Volume]) -> RoomFacts {
         let copies = || volumes.iter().flat_map(Volume::copies);
         let drives = BTreeSet::from_iter(copies().map(|it| it.disk.drive()));
-        let scope = Scope::everything(BTreeSet::from_iter(copies().map(|it| it.node)));
-        let (reservable, reports) = tokio::join!(
-            self.reservable(snapshots, |it| drives.contains(&it)),
-            self.disk_space(&scope)
-        );
-        let observed = ObservedState {
-            spaces: utilizations(&reports),
-            held_bytes: reports.into_iter().flat_map(|it| it.replicas).collect(),
-            ..ObservedState::default()
-        };
+        let reservable = self.reservable(volumes, |it| drives.contains(&it)).await;
+        let mut observed = ObservedState::default();
+        if reservable.values().any(|left| *left < 0) {
+            let scope = Scope::everything(BTreeSet::from_iter(copies().map(|it| it.node)));
+            observed
+                .held_bytes
+                .extend(self.disk_space(&scope).await.into_iter().flat_map(|it| it.replicas));
+        }
         let (catalogue, limits, snapshots) =
-            (self.catalogue(), FillLimits::default(), snapshots.to_vec());
+            (self.catalogue(), FillLimits::default(), volumes.to_vec());
         RoomFacts { catalogue, observed, limits, snapshots, reservable }
-    }
-
-    /// Whether the drives of an existing volume could reserve its size, once the trash has given way.
-    pub(crate) async fn could_claim(&self, volume: &Volume) -> bool {
-        let Some(held) = self.volume(volume.id) else { return false };
-        let need = Need::Growth { volume: &held, size_bytes: volume.size_bytes, reserve: true };
-        RoomFacts::fit(|| self.room_around(std::slice::from_ref(&held), &[]), need).await.is_ok()
     }
 
     /// Tells a disk's node that `volume` waits for room. The node measures the disk itself, so

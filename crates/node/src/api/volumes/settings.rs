@@ -4,8 +4,9 @@ pub(super) mod plan;
 
 use super::Refusal;
 use crate::{
-    api::{errors, preconditions, provisioning},
+    api::{errors, growth, preconditions, provisioning},
     cluster::Cluster,
+    context::NodeContext,
 };
 use holdfast_api::types::{ErrorBody, Expect, VolumePatch};
 use holdfast_meta::{Command, SettingsPatch, Volume};
@@ -13,29 +14,41 @@ pub(in crate::api) use plan::Plan;
 
 /// Changes the settings that differ, and returns the plan that it has applied.
 pub(in crate::api) async fn change(
-    cluster: &Cluster,
+    context: &NodeContext,
     name: &str,
     expect: &Expect,
     wanted: &VolumePatch,
 ) -> Result<Plan, ErrorBody> {
-    let plan = observe_and_plan(cluster, name, expect, wanted).await?;
-    apply(cluster, &plan.after, expect, plan.patch.clone()).await?;
+    let plan = observe_and_plan(&context.cluster, name, expect, wanted).await?;
+    let change = || apply(&context.cluster, &plan.after, expect, plan.patch.clone());
+    match plan.patch.reserve == Some(true) {
+        true => {
+            Box::pin(growth::with_moves(
+                context,
+                plan.after.id,
+                (plan.after.size_bytes, true),
+                change,
+            ))
+            .await?
+        }
+        false => change().await?,
+    }
     Ok(plan)
 }
 
-/// The dry run of [`change`]. It claims a new reservation on trial, because only the drives know what
-/// they can promise.
+/// The dry run of [`change`].
 pub(in crate::api) async fn rehearse(
-    cluster: &Cluster,
+    context: &NodeContext,
     name: &str,
     expect: &Expect,
     wanted: &VolumePatch,
 ) -> Result<Plan, ErrorBody> {
+    let cluster = &context.cluster;
     let plan = observe_and_plan(cluster, name, expect, wanted).await?;
     if !lower(cluster, &plan.after, plan.patch.clone()).await?.is_empty() {
         preconditions::compare(cluster, &plan.after, expect)?;
     }
-    if plan.patch.reserve == Some(true) && !cluster.could_claim(&plan.after).await {
+    if plan.patch.reserve == Some(true) && !growth::could_reserve(context, plan.after.id).await {
         return Err(Refusal::Reservation(plan.after.name).answer(cluster));
     }
     Ok(plan)

@@ -129,7 +129,7 @@ async fn attempt(
 async fn require_room_for_group(cluster: &Cluster, volumes: &[Volume]) -> Result<(), CreateError> {
     let reserved = volumes.iter().filter(|it| it.has_reserved_space());
     let names = Vec::from_iter(reserved.map(|it| it.name.as_str()));
-    let observe = || cluster.room_around(volumes, volumes);
+    let observe = || cluster.room_for_snapshots(volumes);
     if names.len() < 2 || RoomFacts::fit(observe, Need::Snapshots).await.is_ok() {
         return Ok(());
     }
