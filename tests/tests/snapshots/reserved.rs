@@ -167,3 +167,22 @@ fn reserved_stripes_revert_without_the_space_for_another_snapshot() {
     rig.check(0, "db", &expected);
     assert_eq!(fill(rig, "db", 144, 3), 144);
 }
+
+#[test]
+fn the_largest_reported_size_counts_the_trash_and_can_be_reserved() {
+    for stripes in [1, 2] {
+        let rig = &start(if stripes == 1 { one_disk() } else { one_disk().divided(2) });
+        rig.run("cluster defaults --trash 1h");
+        assert_eq!(fill(rig, VOLUME, 128, 1), 128);
+        rig.run("volume detach demo");
+        rig.run("volume delete demo");
+        let path = format!("/v1/capacity?reserve=true&stripes={stripes}");
+        let largest =
+            || crate::cluster::top::api(rig.dir(0), "GET", &path, "")["largest_bytes"].as_u64();
+        rig.until("disk list", |_| largest() > Some(160 * MIB as u64));
+        rig.run(&format!(
+            "volume create db --size {} --reserve --stripes {stripes}",
+            largest().unwrap()
+        ));
+    }
+}
