@@ -18,7 +18,6 @@ mod reports;
 pub(crate) mod restricted_processes;
 mod rollback;
 mod room;
-#[allow(dead_code, unused_imports)]
 pub(crate) mod runner;
 mod snapshot_changes;
 mod snapshot_queries;
@@ -31,12 +30,14 @@ pub(crate) mod work;
 
 pub(crate) use apply_waits::APPLY_MAX;
 pub(crate) use broken_paths::BrokenPaths;
-pub(crate) use clocks::Reading;
+pub(crate) use clocks::{ClockReader, Reading};
+pub(crate) use paths::PathReports;
+pub(crate) use progress::ProgressRecords;
 pub(crate) use queries::{REPORT_MAX, SILENT_MS};
 pub(crate) use reports::{SCOPE_VOLUMES_MAX, Scope};
 pub(crate) use room::RoomFacts;
 pub(crate) use snapshot_queries::SnapshotCallError;
-pub(crate) use start::Stage;
+pub(crate) use start::{Stage, StartLog};
 pub(crate) use states::{Fitness, NodeStates};
 pub(crate) use totals::SummedStatus;
 

@@ -1,7 +1,9 @@
-//! Background loops that drive the node and the cluster towards the state in the catalogue.
+//! The controllers, which drive the node and the cluster towards the state in the catalogue. The
+//! [runner](crate::cluster::runner) schedules their passes.
 
 pub(crate) mod attachments;
 pub(crate) mod backups;
+pub(crate) mod catalogue_backups;
 mod changes;
 pub(crate) mod data_dir_monitor;
 pub(crate) mod dependency_probes;

@@ -20,7 +20,10 @@ pub(crate) use error::{KeyUnavailable, RewrapError, SecurityError};
 
 use crate::{
     Config, DataDir, NodeError, SecurityConfig,
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        runner::{self, Controller, Next, Schedule},
+    },
     peer::{PeerQuery, QueryError},
     storage::data_dir::restore_file,
 };
@@ -45,7 +48,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::task::spawn_blocking;
 
 /// The key store's file.
 pub(crate) const FILE: &str = "keys";
@@ -279,20 +282,34 @@ pub(crate) async fn run(security: Arc<Security>, seeds: Vec<String>) {
 }
 
 /// Runs `work` after each catalogue change, and also periodically.
-async fn on_catalogue_change<F: Future<Output = Result<(), SecurityError>>>(
+async fn on_catalogue_change<F: Future<Output = Result<(), SecurityError>> + Send>(
     security: &Security,
-    work: impl Fn() -> F,
+    work: impl Fn() -> F + Send,
 ) {
-    let (mut changes, mut last) = (security.cluster.meta.catalogue(), Ok(()));
-    loop {
-        changes.mark_unchanged();
-        let outcome = work().await.map_err(|error| error.to_string());
-        if let (Err(cause), true) = (&outcome, outcome != last) {
+    runner::run(KeyWork { cluster: &security.cluster, work, last_error: None }).await;
+}
+
+struct KeyWork<'a, W> {
+    cluster: &'a Cluster,
+    work: W,
+    last_error: Option<String>,
+}
+
+impl<W, F> Controller for KeyWork<'_, W>
+where
+    W: Fn() -> F + Send,
+    F: Future<Output = Result<(), SecurityError>> + Send,
+{
+    fn schedule(&self) -> Schedule {
+        Schedule::every(POLL_INTERVAL).starting_now().or_on_change(self.cluster.meta.catalogue())
+    }
+
+    async fn pass(&mut self) -> Next {
+        let error = (self.work)().await.err().map(|error| error.to_string());
+        if let Some(cause) = error.as_ref().filter(|_| error != self.last_error) {
             tracing::warn!(cause, "this node's keys are not up to date; retrying");
         }
-        last = outcome;
-        if let Ok(Err(_)) = timeout(POLL_INTERVAL, changes.changed()).await {
-            return;
-        }
+        self.last_error = error;
+        Next::Idle
     }
 }

@@ -10,7 +10,10 @@ use super::{
     view::{ClusterView, has_health},
 };
 use crate::{
-    cluster::{QUORUM_SILENT_MS_MAX, REPORT_MAX, Scope},
+    cluster::{
+        QUORUM_SILENT_MS_MAX, REPORT_MAX, Scope,
+        runner::{self, Controller, Next, Schedule},
+    },
     diagnostics::history,
     metrics::{Survey, SurveyedVolume},
     peer::{DiagnosticsQuery, DiagnosticsResponse, QueryError},
@@ -20,7 +23,6 @@ use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
 };
-use tokio::time::sleep;
 
 /// How often a node copies the leader's history or, if it surveys, looks for failures.
 const TICK: Duration = Duration::from_secs(1);
@@ -35,34 +37,66 @@ const PAUSE_PER_EXAMINED: Duration = Duration::from_millis(15);
 /// How often engines are sampled for idleness, so that the result does not depend on scrapes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
+struct Surveyor<'a> {
+    service: &'a ApiService,
+    leads: bool,
+    due: Instant,
+    /// The nodes and disks that worked at the last survey.
+    surveyed: Vec<(NodeId, Vec<DiskId>)>,
+    /// When this node last advanced the history, or copied it.
+    updated: Instant,
+}
+
+impl Controller for Surveyor<'_> {
+    fn schedule(&self) -> Schedule {
+        let cluster = &self.service.context.cluster;
+        let tick = if cluster.meta.is_compute() { COMPUTE_TICK } else { TICK };
+        Schedule::every(tick).starting_now().in_either_role(&cluster.leadership)
+    }
+
+    fn leadership_changed(&mut self, leads: bool) {
+        self.leads = leads;
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (service, reports) = (self.service, self.service.reports_for_cluster(self.leads).await);
+        if !reports {
+            service.metrics.publish(None);
+        }
+        if reports || !service.copy_history().await {
+            let working = service.working_disks().await;
+            if working != self.surveyed || Instant::now() >= self.due {
+                let elapsed = std::mem::replace(&mut self.updated, Instant::now()).elapsed();
+                let pause = Box::pin(service.survey(reports, elapsed)).await;
+                (self.due, self.surveyed) = (Instant::now() + pause.max(PAUSE_MIN), working);
+            }
+        } else {
+            self.surveyed.clear();
+            self.updated = Instant::now();
+        }
+        Next::Idle
+    }
+}
+
+struct IdleSampler<'a>(&'a ApiService);
+
+impl Controller for IdleSampler<'_> {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(IDLE_INTERVAL)
+    }
+
+    async fn pass(&mut self) -> Next {
+        self.0.sample_engines().await;
+        Next::Idle
+    }
+}
+
 impl ApiService {
     /// Runs until it is dropped.
     pub(crate) async fn run_surveys(&self) {
-        tokio::join!(self.survey_cluster(), self.sample_engines());
-    }
-
-    async fn survey_cluster(&self) {
-        let (mut due, mut surveyed) = (Instant::now(), Vec::new());
-        // When this node last advanced the history, or copied it.
-        let mut updated = Instant::now();
-        loop {
-            let reports = self.reports_for_cluster().await;
-            if !reports {
-                self.metrics.publish(None);
-            }
-            if reports || !self.copy_history().await {
-                let working = self.working_disks().await;
-                if working != surveyed || Instant::now() >= due {
-                    let elapsed = std::mem::replace(&mut updated, Instant::now()).elapsed();
-                    let pause = Box::pin(self.survey(reports, elapsed)).await;
-                    (due, surveyed) = (Instant::now() + pause.max(PAUSE_MIN), working);
-                }
-            } else {
-                surveyed.clear();
-                updated = Instant::now();
-            }
-            sleep(if self.context.cluster.meta.is_compute() { COMPUTE_TICK } else { TICK }).await;
-        }
+        let (due, updated) = (Instant::now(), Instant::now());
+        let surveyor = Surveyor { service: self, leads: false, due, surveyed: Vec::new(), updated };
+        tokio::join!(runner::run(surveyor), runner::run(IdleSampler(self)));
     }
 
     /// The nodes that respond, each with its disks that work.
@@ -133,11 +167,11 @@ impl ApiService {
     /// Whether this node publishes cluster-wide events and metrics. The leader does, and so does
     /// any storage node that has lost contact with it, because volume health matters most when a
     /// majority is down.
-    async fn reports_for_cluster(&self) -> bool {
+    async fn reports_for_cluster(&self, leads: bool) -> bool {
         let meta = self.context.cluster.meta.status();
         match meta.leader {
             _ if meta.cluster.is_none() || self.context.cluster.meta.is_compute() => false,
-            Some(leader) if leader == self.context.cluster.me.id => true,
+            Some(_) if leads => true,
             Some(leader) => self
                 .context
                 .cluster
@@ -149,14 +183,11 @@ impl ApiService {
     }
 
     async fn sample_engines(&self) {
-        loop {
-            sleep(IDLE_INTERVAL).await;
-            if let Ok(shard) = self.context.cluster.shard.status().await {
-                self.metrics.track_idle(
-                    &crate::cluster::SummedStatus::of(shard),
-                    &self.context.cluster.catalogue(),
-                );
-            }
+        if let Ok(shard) = self.context.cluster.shard.status().await {
+            self.metrics.track_idle(
+                &crate::cluster::SummedStatus::of(shard),
+                &self.context.cluster.catalogue(),
+            );
         }
     }
 }

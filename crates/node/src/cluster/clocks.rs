@@ -3,7 +3,10 @@
 //! The median of the nodes' clocks outvotes one that is wrong, and the monotonic clock outlasts a
 //! short step of all of them.
 
-use super::{Cluster, REPORT_MAX};
+use super::{
+    Cluster, REPORT_MAX,
+    runner::{Controller, Next, Schedule},
+};
 use crate::{
     clock::{TOLERANCE_S, now_s},
     peer::{PeerQuery, PeerResponse, Subject, TaskKind},
@@ -119,41 +122,58 @@ impl Cluster {
         });
         others.collect()
     }
+}
 
-    /// Follows the voters' clocks until it is dropped. The leader reads those of all active nodes,
-    /// and reports the ones that are wrong. An idle compute node reads none, because there may be
-    /// hundreds of them.
-    pub(crate) async fn follow_clocks(self) {
-        loop {
-            let (group, asked) = (self.meta.status(), Instant::now());
-            let leads = group.leader == Some(self.me.id);
-            let is_idle = {
-                let catalogue = self.catalogue();
-                catalogue.node(self.me.id).is_some_and(|me| catalogue.is_idle(me))
-            };
-            let nodes = match (leads, is_idle) {
-                (true, _) => self.node_ids(),
-                (false, false) => group.voters,
-                (false, true) => Vec::new(),
-            };
-            let mut clocks = self.read_clocks(nodes).await;
-            // The answers are outdated if this process was paused meanwhile.
-            if asked.elapsed() > READ_INTERVAL {
-                continue;
-            }
-            self.clock.estimator.lock().set_others(self.clock.uptime_s(), clocks.values().copied());
-            let agreed_s = self.clock.read().now_s;
-            clocks.insert(self.me.id, now_s());
-            clocks.retain(|_, at_s| leads && at_s.abs_diff(agreed_s) > TOLERANCE_S);
-            let wrong = clocks.into_iter().map(|(node, at_s)| {
-                let direction = if at_s > agreed_s { "ahead" } else { "behind" };
-                (Subject::Node(node), format!("it is {} s {direction}", at_s.abs_diff(agreed_s)))
-            });
-            self.failures.set(TaskKind::ClockSkew, wrong.collect());
-            // A node that has just started or joined reads sooner, because it has no second opinion.
-            let is_new = self.clock.started.elapsed() < READ_INTERVAL;
-            tokio::time::sleep(if is_new { READ_INTERVAL / 10 } else { READ_INTERVAL }).await;
+/// Follows the voters' clocks. The leader reads those of all active nodes, and reports the ones that
+/// are wrong. An idle compute node reads none, because there may be hundreds of them.
+pub(crate) struct ClockReader {
+    cluster: Cluster,
+    leads: bool,
+}
+
+impl ClockReader {
+    pub(crate) fn new(cluster: Cluster) -> Self {
+        Self { cluster, leads: false }
+    }
+
+    fn nodes(&self) -> Vec<NodeId> {
+        let (cluster, catalogue) = (&self.cluster, self.cluster.catalogue());
+        match (self.leads, catalogue.node(cluster.me.id).is_some_and(|me| catalogue.is_idle(me))) {
+            (true, _) => cluster.node_ids(),
+            (false, false) => cluster.meta.status().voters,
+            (false, true) => Vec::new(),
         }
+    }
+}
+
+impl Controller for ClockReader {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(READ_INTERVAL).starting_now().in_either_role(&self.cluster.leadership)
+    }
+
+    fn leadership_changed(&mut self, leads: bool) {
+        self.leads = leads;
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (cluster, clock, asked) = (&self.cluster, &self.cluster.clock, Instant::now());
+        let mut clocks = cluster.read_clocks(self.nodes()).await;
+        // The answers are outdated if this process was paused meanwhile.
+        if asked.elapsed() > READ_INTERVAL {
+            return Next::Obsolete;
+        }
+        clock.estimator.lock().set_others(clock.uptime_s(), clocks.values().copied());
+        let agreed_s = clock.read().now_s;
+        clocks.insert(cluster.me.id, now_s());
+        clocks.retain(|_, at_s| self.leads && at_s.abs_diff(agreed_s) > TOLERANCE_S);
+        let wrong = clocks.into_iter().map(|(node, at_s)| {
+            let direction = if at_s > agreed_s { "ahead" } else { "behind" };
+            (Subject::Node(node), format!("it is {} s {direction}", at_s.abs_diff(agreed_s)))
+        });
+        cluster.failures.set(TaskKind::ClockSkew, wrong.collect());
+        // A node that has just started or joined reads sooner, because it has no second opinion.
+        let is_new = clock.started.elapsed() < READ_INTERVAL;
+        if is_new { Next::After(READ_INTERVAL / 10) } else { Next::Idle }
     }
 }
 

@@ -4,7 +4,10 @@
 //! in the file `events` in the data directory, one JSON object per line. A crash may lose the last
 //! second of events from that file, but they also appear in the process's log.
 
-use super::repeats::Repeats;
+use super::{
+    repeats::Repeats,
+    runner::{Controller, Next, Schedule},
+};
 use crate::{clock::now, peer::LocalEvent};
 use holdfast_io::crashsafe;
 use holdfast_types::StripeId;
@@ -129,17 +132,20 @@ impl EventLog {
         }
         Ok((text, SavedEvents { lines, last_number: held.back().map_or(0, |last| last.number) }))
     }
+}
 
-    /// Saves new events until the future is dropped.
-    pub(crate) async fn run_writer(self) {
-        loop {
-            self.unsaved.notified().await;
-            tokio::time::sleep(BATCH_DELAY).await;
-            let events = self.clone();
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || events.save()).await {
-                tracing::warn!(%error, "cannot save the event log");
-            }
+/// Saves new events.
+impl Controller for EventLog {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_signal(&self.unsaved).batched(BATCH_DELAY)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let events = self.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || events.save()).await {
+            tracing::warn!(%error, "cannot save the event log");
         }
+        Next::Idle
     }
 }
 

@@ -1,10 +1,14 @@
 //! Remembers the engines that have just changed nodes, whose short pause is no fault.
 
-use super::Cluster;
+use super::{
+    Cluster,
+    runner::{Controller, Next, Schedule},
+};
 use holdfast_meta::Catalogue;
 use holdfast_types::VolumeId;
 use std::{
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -38,19 +42,31 @@ impl Handovers {
     }
 }
 
-impl Cluster {
-    /// Follows the catalogue. Runs until it is dropped.
-    pub(crate) async fn track_handovers(&self) {
-        let mut catalogues = self.meta.catalogue();
-        let mut before = catalogues.borrow_and_update().clone();
-        while catalogues.changed().await.is_ok() {
-            let after = catalogues.borrow_and_update().clone();
-            self.handovers.lock().record(&before, &after, Instant::now());
-            before = after;
-        }
-        std::future::pending().await
+/// Finds the handovers in the catalogue's changes.
+pub(crate) struct HandoverTracker {
+    cluster: Cluster,
+    seen: Arc<Catalogue>,
+}
+
+impl HandoverTracker {
+    pub(crate) fn new(cluster: Cluster) -> Self {
+        Self { seen: cluster.catalogue(), cluster }
+    }
+}
+
+impl Controller for HandoverTracker {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_change(self.cluster.meta.catalogue())
     }
 
+    async fn pass(&mut self) -> Next {
+        let before = std::mem::replace(&mut self.seen, self.cluster.catalogue());
+        self.cluster.handovers.lock().record(&before, &self.seen, Instant::now());
+        Next::Idle
+    }
+}
+
+impl Cluster {
     pub(crate) fn was_just_handed_over(&self, volume: VolumeId) -> bool {
         self.handovers.lock().is_recent(volume, Instant::now())
     }

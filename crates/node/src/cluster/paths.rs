@@ -1,13 +1,35 @@
 //! The faults of the network paths between nodes (ADR 0107).
 
-use super::Cluster;
+use super::{
+    Cluster,
+    runner::{Controller, Next, Schedule},
+};
 use crate::peer::{PathFault, Router, Symptom, suspect_paths};
 use holdfast_types::NodeId;
 use std::time::Duration;
-use tokio::{task::JoinSet, time::sleep};
+use tokio::task::JoinSet;
 
 /// The interval at which the engines hear of a failing path.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Tells the engines of the paths that lose large packets, which their leases do not reveal.
+pub(crate) struct PathReports(pub(crate) Cluster);
+
+impl Controller for PathReports {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(REPORT_INTERVAL)
+    }
+
+    async fn pass(&mut self) -> Next {
+        for PathFault { to, symptom, is_lasting, .. } in self.0.own_path_faults() {
+            if is_lasting && symptom == Symptom::DropsLargePackets {
+                // A shard that has stopped has no engines.
+                let _ = self.0.shard.each(move |shard| async move { shard.path_fails(to) }).await;
+            }
+        }
+        Next::Idle
+    }
+}
 
 impl Cluster {
     pub(crate) fn router(&self) -> Router {
@@ -16,20 +38,6 @@ impl Cluster {
 
     pub(crate) fn own_path_faults(&self) -> Vec<PathFault> {
         self.links.path_faults()
-    }
-
-    /// Tells the engines of the paths that lose large packets, which their leases do not reveal.
-    /// Runs until it is dropped.
-    pub(crate) async fn report_paths_to_engines(&self) {
-        loop {
-            sleep(REPORT_INTERVAL).await;
-            for PathFault { to, symptom, is_lasting, .. } in self.own_path_faults() {
-                if is_lasting && symptom == Symptom::DropsLargePackets {
-                    // A shard that has stopped has no engines.
-                    let _ = self.shard.each(move |shard| async move { shard.path_fails(to) }).await;
-                }
-            }
-        }
     }
 
     pub(crate) fn record_announced_faults(&self, from: NodeId, faults: Vec<PathFault>) {

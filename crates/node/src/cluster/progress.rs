@@ -1,14 +1,17 @@
 //! Records in the catalogue how far this node's metadata log and its engines' logs have come
 //! (ADR 0102). No client request waits for this.
 
-use super::{Cluster, name_of};
+use super::{
+    Cluster, name_of,
+    runner::{Controller, Next, Schedule},
+};
 use holdfast_engine::runtime::EngineFindings;
 use holdfast_meta::{Catalogue, Command, FeatureLevel, ProgressChange, ProposeError};
 use holdfast_types::{NodeId, StripeId, advice};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{Mutex, Notify},
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 
 /// The time between two records in a small cluster. A rollback cannot take older writes unnoticed.
@@ -28,7 +31,7 @@ const LAST_RECORD_MAX: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(super) struct ProgressRecorder {
     backlog: Mutex<Backlog>,
-    urgent: Notify,
+    urgent: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -41,23 +44,27 @@ struct Backlog {
     done: Option<(Instant, Arc<Catalogue>)>,
 }
 
-impl Cluster {
-    /// Records the progress periodically, until it is dropped.
-    pub(crate) async fn follow_progress(self) {
-        loop {
-            if let Err(error) = self.record_progress().await {
-                tracing::debug!(%error, "cannot record the progress of the logs yet");
-            }
-            let engines = self.progress.backlog.lock().await.engines as u32;
-            let interval = INTERVAL_MIN
-                .max(INTERVAL_PER_NODE * self.node_ids().len() as u32)
-                .max(INTERVAL_PER_ENGINE * engines);
-            let pause = interval / URGENT_DIVISOR;
-            sleep(pause).await;
-            let _ = timeout(interval - pause, self.progress.urgent.notified()).await;
-        }
+/// Records the progress periodically.
+pub(crate) struct ProgressRecords(pub(crate) Cluster);
+
+impl Controller for ProgressRecords {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_signal(&self.0.progress.urgent).starting_now()
     }
 
+    async fn pass(&mut self) -> Next {
+        if let Err(error) = self.0.record_progress().await {
+            tracing::debug!(%error, "cannot record the progress of the logs yet");
+        }
+        let engines = self.0.progress.backlog.lock().await.engines as u32;
+        let interval = INTERVAL_MIN
+            .max(INTERVAL_PER_NODE * self.0.node_ids().len() as u32)
+            .max(INTERVAL_PER_ENGINE * engines);
+        Next::Between(interval / URGENT_DIVISOR, interval)
+    }
+}
+
+impl Cluster {
     /// Brings the next record forward.
     pub(crate) fn record_progress_soon(&self) {
         self.progress.urgent.notify_one();

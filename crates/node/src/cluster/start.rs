@@ -1,9 +1,12 @@
 //! How far the node's start has come, and what it is waiting for (ADR 0117).
 
-use super::Cluster;
+use super::{
+    Cluster,
+    runner::{Controller, Next, Schedule},
+};
 use parking_lot::Mutex;
 use std::time::Duration;
-use tokio::{sync::watch, time::timeout};
+use tokio::sync::watch;
 
 /// How often a node logs why its start has not ended.
 const LOG_INTERVAL: Duration = Duration::from_secs(15);
@@ -51,15 +54,26 @@ impl StartProgress {
     }
 }
 
-impl Cluster {
-    /// Runs until the node is up.
-    pub(crate) async fn log_start_obstacles(self) {
-        while timeout(LOG_INTERVAL, self.start.until_up()).await.is_err() {
-            let text = self.with_start_obstacle("this node is still starting".to_owned());
-            tracing::info!(stage = ?self.start.stage(), "{text}");
-        }
+/// Logs why the start has not ended, until the node is up.
+pub(crate) struct StartLog(pub(crate) Cluster);
+
+impl Controller for StartLog {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(LOG_INTERVAL)
     }
 
+    async fn pass(&mut self) -> Next {
+        let stage = self.0.start.stage();
+        if stage == Stage::Up {
+            return Next::Stop;
+        }
+        let text = self.0.with_start_obstacle("this node is still starting".to_owned());
+        tracing::info!(?stage, "{text}");
+        Next::Idle
+    }
+}
+
+impl Cluster {
     /// Appends to `text` what keeps this node from finishing its start, if anything does.
     pub(crate) fn with_start_obstacle(&self, text: String) -> String {
         let own = self.start.obstacle.lock().clone();

@@ -2,13 +2,14 @@
 
 use holdfast_types::SnapshotId;
 use parking_lot::Mutex;
+use std::sync::Arc;
 use tokio::sync::Notify;
 
 /// Snapshots that may still be provisional although their request has ended.
 #[derive(Default)]
 pub(crate) struct UnsettledSnapshots {
     groups: Mutex<Vec<Vec<SnapshotId>>>,
-    added: Notify,
+    pub(crate) added: Arc<Notify>,
 }
 
 impl UnsettledSnapshots {
@@ -18,9 +19,7 @@ impl UnsettledSnapshots {
         self.added.notify_one();
     }
 
-    /// Waits for additions, and removes them. This is cancel safe.
-    pub(crate) async fn take(&self) -> Vec<Vec<SnapshotId>> {
-        self.added.notified().await;
+    pub(crate) fn take(&self) -> Vec<Vec<SnapshotId>> {
         std::mem::take(&mut *self.groups.lock())
     }
 }

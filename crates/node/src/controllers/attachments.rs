@@ -5,12 +5,17 @@
 mod epoch;
 mod failure;
 mod peers;
+mod plan;
+mod serving;
 mod supervisor;
 
 pub(crate) use supervisor::{AttachmentHandles, AttachmentSupervisor};
 
 use crate::{
-    cluster::{Cluster, name_of, work::Work},
+    cluster::{
+        Cluster,
+        runner::{Controller, Next, Schedule},
+    },
     controllers::{
         backups::{Backups, EngineTransfers},
         handover, snapshots,
@@ -28,27 +33,20 @@ use failure::AttachFailure;
 use holdfast_block::BlockDevice;
 use holdfast_engine::{
     core::QosConfig,
-    runtime::{AttachError, DetachError, ReplicaList, Shard, ShardGone},
+    runtime::{AttachError, DetachError, Shard, ShardGone},
     shard::ReadZones,
 };
 use holdfast_meta::{Catalogue, LifecyclePhase, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, DesiredStripe, attach_spec};
-use holdfast_types::{
-    AttachmentNo, BLOCK_BYTES, Backoff, DiskId, Epoch, NodeId, StripeId, StripePlace, VolumeId,
-};
-use std::{collections::BTreeMap, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
-use tokio::{
-    sync::watch,
-    time::{Instant, timeout},
-};
+use holdfast_types::{AttachmentNo, DiskId, Epoch, StripePlace, VolumeId};
+use plan::RunningEngine;
+use std::{rc::Rc, sync::Arc, time::Duration};
+use tokio::{sync::watch, time::timeout};
 
 /// The initial backoff after a failed attach, which doubles with each failure.
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 /// The maximum backoff. It is short, so that a volume is served soon after the cause is fixed.
 const RETRY_MAX: Duration = Duration::from_secs(2);
-
-/// The maximum backoff between handover attempts, each of which may stall client I/O.
-const RETRY_HAND_OVER_MAX: Duration = Duration::from_secs(30);
 
 /// One volume's task.
 struct AttachmentTask {
@@ -67,70 +65,70 @@ struct AttachmentTask {
     promised: Epoch,
 }
 
-/// The configuration of a running engine.
-struct RunningEngine {
-    /// The volume's record at the time of the attach, with any later resize applied.
-    volume: Volume,
-    access: AttachMode,
-    /// The replica list that was last sent to the engine of each stripe.
-    replicas: BTreeMap<StripeId, ReplicaList>,
-    qos: (QosConfig, ReadZones),
+/// Each pass serves the volume with one engine, or as a relay, for as long as that is wanted.
+impl Controller for AttachmentTask {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_change(self.desired.clone())
+            .with_backoff(RETRY_FIRST, RETRY_MAX)
+            .retrying_on_change()
+    }
+
+    async fn pass(&mut self) -> Next {
+        let Some(wanted) = self.desired.borrow_and_update().clone() else {
+            self.close().await;
+            return Next::Stop;
+        };
+        let (volume, access, shard) = (self.volume, wanted.access, &self.cluster.shard);
+        let switch = move |_| async move { shard_exports::switch_attachment(volume, access) };
+        let Ok(exported) = shard.each_with_clients(volume, switch).await else { return Next::Stop };
+        // The volume stays on its shard while it is exported there, because connections cannot move
+        // between shards.
+        if !exported.contains(&true) {
+            shard.assign(volume.first_stripe(), self.local_disk(&wanted.stripes[0])).await;
+        }
+        if let AttachMode::Relay { attachment, .. } = access {
+            self.relay(attachment).await;
+            return Next::Obsolete;
+        }
+        match self.attach(&wanted).await {
+            Ok(Some((serving, transfers))) => {
+                self.serve(serving, transfers).await;
+                Next::NOW
+            }
+            Ok(None) => Next::Obsolete,
+            Err(failure) => {
+                self.note_failure(&failure);
+                Next::FailedUpTo(failure.backoff_max())
+            }
+        }
+    }
 }
 
 impl AttachmentTask {
-    async fn run(mut self) {
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
-        loop {
-            let Some(wanted) = self.desired.borrow_and_update().clone() else { break };
-            let (volume, access) = (self.volume, wanted.access);
-            let switch = move |_| async move { shard_exports::switch_attachment(volume, access) };
-            match self.cluster.shard.each_with_clients(volume, switch).await {
-                // The volume stays on its shard while it is exported there, because connections
-                // cannot move between shards.
-                Ok(exported) if exported.contains(&true) => {}
-                Ok(_) => {
-                    self.cluster
-                        .shard
-                        .assign(volume.first_stripe(), self.local_disk(&wanted.stripes[0]))
-                        .await
-                }
-                Err(ShardGone) => return,
-            }
-            if let AttachMode::Relay { attachment, .. } = access {
-                self.relay(attachment).await;
-                continue;
-            }
-            match self.attach(&wanted).await {
-                Ok(Some((serving, transfers))) => {
-                    backoff.reset();
-                    self.failures.set_waiting(self.volume, None);
-                    let (cluster, epoch) = (self.cluster.clone(), serving.volume.epoch);
-                    tokio::select! {
-                        () = reservations::follow(&cluster, self.volume, Some(epoch), self.touched.clone()) => {}
-                        () = snapshots::intents::follow(&cluster, self.volume, epoch, access, self.touched.clone()) => {}
-                        () = transfers.run(self.touched.clone()) => {}
-                        () = epoch::revoked(&cluster, self.volume, epoch, self.touched.clone()) => {}
-                        () = self.watch(serving) => {}
-                    }
-                    self.exports.withdraw(self.volume);
-                }
-                // The desired state has changed, so the loop starts over.
-                Ok(None) => {}
-                Err(failure) => {
-                    let reason = failure.to_string();
-                    backoff.set_max(failure.backoff_max());
-                    if self.failures.set_waiting(self.volume, Some(failure.obstacle())) {
-                        self.record_event(&format!("is not served yet: {reason}"));
-                        tracing::warn!(volume = %self.volume, reason, "volume is not served yet");
-                    }
-                    tokio::select! {
-                        () = tokio::time::sleep(backoff.next_delay()) => {}
-                        // The sender is gone when the node stops.
-                        changed = self.desired.changed() => if changed.is_err() { return },
-                    }
-                }
-            }
+    /// Returns when the engine stops, or has to be replaced.
+    async fn serve(&mut self, serving: RunningEngine, transfers: EngineTransfers) {
+        self.failures.set_waiting(self.volume, None);
+        let (cluster, touched) = (self.cluster.clone(), self.touched.clone());
+        let (volume, epoch, access) = (self.volume, serving.volume.epoch, serving.access);
+        tokio::select! {
+            () = reservations::follow(&cluster, volume, Some(epoch), touched.clone()) => {}
+            () = snapshots::intents::follow(&cluster, volume, epoch, access, touched.clone()) => {}
+            () = transfers.run(touched.clone()) => {}
+            () = epoch::revoked(&cluster, volume, epoch, touched.clone()) => {}
+            () = serving::follow(self, serving) => {}
         }
+        self.exports.withdraw(volume);
+    }
+
+    fn note_failure(&self, failure: &AttachFailure) {
+        let reason = failure.to_string();
+        if self.failures.set_waiting(self.volume, Some(failure.obstacle())) {
+            self.record_event(&format!("is not served yet: {reason}"));
+            tracing::warn!(volume = %self.volume, reason, "volume is not served yet");
+        }
+    }
+
+    async fn close(&self) {
         // The replicas of a deleted volume need no record, and their deletion waits for the engine.
         if self.cluster.volume(self.volume).is_some_and(|it| it.phase == LifecyclePhase::Active) {
             self.cluster.record_last_progress().await;
@@ -198,30 +196,6 @@ impl AttachmentTask {
         }
         self.exports.withdraw(self.volume);
         let _ = relay::switch_to_local_engine(&self.cluster, self.volume).await;
-    }
-
-    /// Tries to hand the engine over to `to`, and returns whether that succeeded.
-    async fn hand_over(&mut self, epoch: Epoch, to: NodeId) -> bool {
-        let name = name_of(&self.cluster, to);
-        match handover::hand_over(&self.cluster, &self.exports, self.volume, epoch, to).await {
-            Ok(departure) => {
-                tracing::info!(volume = %self.volume, node = name, "engine is moving to another node");
-                if departure == handover::Departure::HandedOver {
-                    self.record_event(&format!(
-                        "its engine is moving to {name}; clients stay connected"
-                    ));
-                }
-                self.detach().await;
-                // The local catalogue already has the change, so the new desired state arrives
-                // soon.
-                let _ = timeout(RETRY_MAX, self.desired.changed()).await;
-                true
-            }
-            Err(reason) => {
-                tracing::warn!(volume = %self.volume, node = name, %reason, "cannot move the engine to another node yet");
-                false
-            }
-        }
     }
 
     fn record_event(&self, what: &str) {
@@ -309,8 +283,7 @@ impl AttachmentTask {
         }
         let (access, qos) = (wanted.access, (wanted.qos, wanted.read_zones.clone()));
         self.set_qos(qos.clone()).await?;
-        let serving =
-            RunningEngine { volume: held.clone(), access, replicas: BTreeMap::new(), qos };
+        let serving = RunningEngine::new(held.clone(), access, qos);
         let transfers = self.backups.prepare(&held, has_data).await;
         if let Some(attachment) = wanted.access.attachment() {
             let (id, here, gate) = (self.volume, cluster.clone(), transfers.gate());
@@ -365,90 +338,6 @@ impl AttachmentTask {
     fn publish_export(&self, serving: &RunningEngine) {
         if let AttachMode::Clients { read_only, attachment } = serving.access {
             self.exports.publish(&serving.volume, read_only, attachment);
-        }
-    }
-
-    /// Returns when the engine stops, or when the desired state requires a different engine.
-    async fn watch(&mut self, mut serving: RunningEngine) {
-        let (shard, volume) = (self.cluster.shard.clone(), self.volume);
-        let stopped = shard.engine_stopped(volume);
-        tokio::pin!(stopped);
-        let mut relays = BTreeSet::new();
-        let (mut target, mut next) = (None, Instant::now());
-        let mut backoff = Backoff::new(RETRY_MAX, RETRY_HAND_OVER_MAX);
-        loop {
-            self.cluster.work.add(Work::Attach, 1);
-            let wanted = self.desired.borrow_and_update().clone();
-            let wanted = wanted.filter(|it| it.keeps_engine(serving.access, &serving.volume));
-            let Some(wanted) = wanted else { return };
-            let size_bytes = wanted.size_bytes;
-            for &DesiredStripe { id: stripe, ref replicas, .. } in &wanted.stripes {
-                let is_new =
-                    serving.replicas.insert(stripe, replicas.clone()).as_ref() != Some(replicas);
-                if is_new && shard.set_replicas(stripe, replicas.clone()).await.is_err() {
-                    return;
-                }
-            }
-            let qos = (wanted.qos, wanted.read_zones.clone());
-            let is_new = std::mem::replace(&mut serving.qos, qos.clone()) != qos;
-            if is_new && self.set_qos(qos).await.is_err() {
-                return;
-            }
-            if relays != wanted.relays {
-                relays.clone_from(&wanted.relays);
-                let (volume, nodes) = (self.volume, wanted.relays);
-                let keep = move |_| async move { shard_exports::retain_relays(volume, &nodes) };
-                if self.cluster.shard.each_with_clients(volume, keep).await.is_err() {
-                    return;
-                }
-            }
-            if target != wanted.moves_to {
-                (target, next) = (wanted.moves_to, Instant::now());
-                backoff.reset();
-            }
-            if let Some(to) = target
-                && Instant::now() >= next
-            {
-                if self.hand_over(serving.volume.epoch, to).await {
-                    return;
-                }
-                self.publish_export(&serving);
-                next = Instant::now() + backoff.next_delay();
-            }
-            let cluster = self.cluster.clone();
-            let grow = async {
-                if size_bytes <= serving.volume.size_bytes {
-                    std::future::pending().await
-                }
-                cluster.shard.resize(self.volume, size_bytes / BLOCK_BYTES as u64).await
-            };
-            tokio::select! {
-                grown = grow => match grown {
-                    Ok(()) => {
-                        serving.volume.size_bytes = size_bytes;
-                        self.publish_export(&serving);
-                        tracing::info!(volume = %self.volume, size_bytes, "volume grown");
-                    }
-                    Err(error) => {
-                        tracing::warn!(volume = %self.volume, %error, "cannot grow the volume yet");
-                        tokio::time::sleep(RETRY_FIRST).await;
-                    }
-                },
-                stopped = &mut stopped => {
-                    if stopped.is_ok() {
-                        let status = shard.status_of(volume.stripes().collect()).await.unwrap_or_default();
-                        status.volumes.iter().flat_map(|it| &it.stopped).for_each(|it| self.note_stop(it));
-                        self.record_event("its engine stopped and is restarting");
-                        tracing::warn!(volume = %self.volume, "engine stopped; restarting it with a new epoch");
-                    }
-                    return;
-                }
-                () = tokio::time::sleep_until(next), if target.is_some() => {}
-                changed = self.desired.changed() => if changed.is_err() {
-                    // The node is shutting down, and the shard detaches all volumes itself.
-                    return std::future::pending().await;
-                },
-            }
         }
     }
 

@@ -11,11 +11,11 @@ mod host;
 mod inflow;
 mod inheritance;
 mod lines;
-mod listings;
+pub(crate) mod listings;
 mod locks;
-mod namesakes;
+pub(crate) mod namesakes;
 mod protect;
-mod reachability;
+pub(crate) mod reachability;
 mod registry;
 pub(crate) mod relink;
 mod retention;
@@ -26,7 +26,7 @@ pub(crate) mod start;
 pub(crate) mod targets;
 mod turns;
 mod upload;
-mod witness;
+pub(crate) mod witness;
 
 pub(crate) use settings::stored_settings;
 pub(crate) use stamp::Stamp;
@@ -151,6 +151,11 @@ impl Backups {
         }
     }
 
+    /// Whether no target charges for requests.
+    fn has_only_directories(&self) -> bool {
+        self.cluster.catalogue().backup_targets().all(|(_, it)| it.url.starts_with("file://"))
+    }
+
     /// This cluster's `volume` as the owner of a repository.
     pub(crate) fn owner(&self, volume: VolumeId) -> Owner {
         Owner { cluster: self.cluster.meta.cluster().unwrap_or_default(), volume }
@@ -197,6 +202,10 @@ impl EngineTransfers {
 }
 
 impl Engine {
+    fn find<T>(&self, found: impl FnOnce(&Volume) -> Option<T>) -> Option<T> {
+        self.backups.cluster.catalogue().volume(self.volume).and_then(found)
+    }
+
     /// Waits until `found` returns something for the volume's record.
     async fn wait_for<T>(
         &self,
@@ -205,9 +214,7 @@ impl Engine {
     ) -> T {
         loop {
             touched.mark_unchanged();
-            if let Some(found) =
-                self.backups.cluster.catalogue().volume(self.volume).and_then(&found)
-            {
+            if let Some(found) = self.find(&found) {
                 return found;
             }
             if touched.changed().await.is_err() {

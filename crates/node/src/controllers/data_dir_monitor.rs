@@ -6,19 +6,26 @@
 
 use super::disk_monitor::CHECK_INTERVAL;
 use crate::{
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        runner::{Controller, Next, Schedule},
+    },
     security::Security,
     storage::{
         added_disks::AddedDisks,
-        data_dir::{DataDir, MARKER, marker_text, restore_file},
+        data_dir::{MARKER, marker_text, restore_file},
         known_disks::KnownDisks,
     },
 };
 use holdfast_io::FileIdentity;
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, Mode, OFlags};
-use std::{io, path::Path, sync::Arc};
-use tokio::{task::spawn_blocking, time::sleep};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use tokio::task::spawn_blocking;
 
 /// A start needs more free space than this.
 const FULL_BELOW_BYTES: u64 = 128 << 10;
@@ -34,44 +41,44 @@ pub(crate) struct DataDirMonitor {
     pub(crate) added_disks: AddedDisks,
     pub(crate) known_disks: KnownDisks,
     pub(crate) fault: DataDirFault,
+    pub(crate) path: PathBuf,
+    /// The directory that the node has locked.
+    pub(crate) identity: FileIdentity,
+}
+
+impl Controller for DataDirMonitor {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(CHECK_INTERVAL)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (restored, path) = (self.restore().await, self.path.display());
+        if matches!(restored, Ok(true)) {
+            tracing::warn!(%path, "restored files that had vanished from the data directory");
+            self.cluster.events.record(format!("data directory {path}: restored missing files"));
+        }
+        let fault = restored.err().map(|cause| {
+            format!(
+                "its data directory {path} cannot be reopened after a restart: {cause}; repair \
+                 that, or drain the node before it restarts"
+            )
+        });
+        let mut known = self.fault.lock();
+        if let (None, Some(fault)) = (&*known, &fault) {
+            tracing::error!("{fault}");
+            self.cluster.events.record(format!("node {}: {fault}", self.cluster.me.name));
+        }
+        *known = fault;
+        Next::Idle
+    }
 }
 
 impl DataDirMonitor {
-    /// Returns a future that runs until it is dropped.
-    pub(crate) fn run(self, data: &DataDir) -> impl Future<Output = ()> + use<> {
-        let (path, identity) = (data.path.clone(), data.identity);
-        async move {
-            loop {
-                sleep(CHECK_INTERVAL).await;
-                let restored = self.restore(&path, identity).await;
-                let path = path.display();
-                if matches!(restored, Ok(true)) {
-                    tracing::warn!(%path, "restored files that had vanished from the data directory");
-                    self.cluster
-                        .events
-                        .record(format!("data directory {path}: restored missing files"));
-                }
-                let fault = restored.err().map(|cause| {
-                format!(
-                    "its data directory {path} cannot be reopened after a restart: {cause}; repair that, or drain the node \
-                     before it restarts"
-                )
-            });
-                let mut known = self.fault.lock();
-                if let (None, Some(fault)) = (&*known, &fault) {
-                    tracing::error!("{fault}");
-                    self.cluster.events.record(format!("node {}: {fault}", self.cluster.me.name));
-                }
-                *known = fault;
-            }
-        }
-    }
-
     /// Returns whether any file had to be written.
-    async fn restore(&self, path: &Path, identity: FileIdentity) -> io::Result<bool> {
-        let (node, path) = (self.clone(), path.to_owned());
+    async fn restore(&self) -> io::Result<bool> {
+        let (node, path) = (self.clone(), self.path.clone());
         let files = spawn_blocking(move || {
-            if FileIdentity::at(&path)? != identity {
+            if FileIdentity::at(&path)? != node.identity {
                 return Err(io::Error::other("the path now names another directory"));
             }
             let marker =

@@ -3,10 +3,14 @@
 //! The monitor reports a disk that the next start could not open, tracks the size of devices and
 //! file systems, and opens a disk that was unavailable at startup once it is back.
 
+mod plan;
+
 use crate::{
     DiskConfig, NodeError, StoreConfig,
-    cluster::{Cluster, Scope},
-    peer::NodeReport,
+    cluster::{
+        Cluster, Scope,
+        runner::{Controller, Jobs, Next, Retry, Schedule},
+    },
     storage::{
         disks::{
             DiskInventory, DiskSize, UnopenedDisk, add_to_shards, await_answer,
@@ -15,33 +19,24 @@ use crate::{
         known_disks::KnownDisks,
     },
 };
-use futures_util::FutureExt as _;
 use holdfast_engine::runtime::DiskChangeError;
 use holdfast_io::{BackingFault, BackingFile, Disk};
 use holdfast_replica::{Drive, disk_ids_at, inspect::InspectError, inventory::left_on};
 use holdfast_types::DriveId;
+use plan::Response;
 use rustix::io::Errno;
-use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
-use tokio::{
-    task::{AbortHandle, JoinSet, spawn_blocking},
-    time::sleep,
+use std::{
+    collections::BTreeMap,
+    io,
+    path::PathBuf,
+    time::{Duration, Instant},
 };
+use tokio::task::spawn_blocking;
 
 /// The time between two checks. A check costs a few system calls and one 8 KiB read.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a disk was present and still did not open. An attempt reads its whole log.
 const REOPEN_BACKOFF: Duration = Duration::from_secs(30);
-/// A file system's size counts as changed when it differs by one part in this many. The size of a
-/// ZFS dataset changes with every write to its pool, and each change is a metadata log entry.
-const RESIZE_DIVISOR: u64 = 64;
-
-/// The events that follow a fault, for each way in which the monitor responds to it.
-const LOST_DATA: &str = "it has lost data and is now out of service; `holdfast volume show` gives \
-    the remedy for each of its volumes";
-const DISPENSABLE: &str = "it is now out of service, and its volumes keep a quorum on other disks; \
-    if no other disk can take its replicas, add one (holdfast disk add)";
-const STILL_SERVING: &str = "it keeps serving from its open files; before the node restarts, \
-    restore those files, or copy any volume that has no quorum without this disk";
 
 /// The disk monitor's handles.
 #[derive(Clone)]
@@ -64,44 +59,55 @@ enum ReopenError {
     Add(#[from] Box<DiskChangeError<NodeError>>),
 }
 
+/// Each disk has at most one job, so a disk that hangs delays no other and takes one thread.
+struct DiskChecks {
+    monitor: DiskMonitor,
+    store: StoreConfig,
+    checks: Jobs<DriveId>,
+    /// Each returns the time before which it must not be repeated.
+    reopens: Jobs<PathBuf, Option<Instant>>,
+    not_before: BTreeMap<PathBuf, Option<Instant>>,
+}
+
+impl Controller for DiskChecks {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(CHECK_INTERVAL).starting_now()
+    }
+
+    async fn pass(&mut self) -> Next {
+        self.checks.collect();
+        self.not_before.extend(self.reopens.collect());
+        self.not_before.retain(|_, at| *at > Some(Instant::now()));
+        for (disk, config) in self.monitor.disks.open_disks() {
+            self.checks.start(disk, self.monitor.clone().check(disk, config));
+        }
+        for UnopenedDisk { config, .. } in self.monitor.disks.unopened() {
+            if !self.not_before.contains_key(&config.path) {
+                let path = config.path.clone();
+                self.reopens.start(path, self.monitor.clone().reopen(config, self.store.clone()));
+            }
+        }
+        Next::Idle
+    }
+}
+
 impl DiskMonitor {
-    /// Runs until it is dropped.
-    pub(crate) async fn run(self, store: StoreConfig) {
+    /// Reports the disks that have not opened, and returns the controller.
+    pub(crate) fn start(self, store: StoreConfig) -> impl Controller {
         for UnopenedDisk { config, cause } in self.disks.unopened() {
-            self.cluster
-                .events
-                .record(format!("disk {}: is out of service: {cause}", config.path.display()));
+            let path = config.path.display();
+            self.cluster.events.record(format!("disk {path}: is out of service: {cause}"));
         }
-        // Each disk has at most one task, so a disk that hangs delays no other and takes one thread.
-        let mut tasks = JoinSet::new();
-        let mut checks: BTreeMap<DriveId, AbortHandle> = BTreeMap::new();
-        let mut reopens: BTreeMap<PathBuf, AbortHandle> = BTreeMap::new();
-        loop {
-            while tasks.try_join_next().is_some() {}
-            checks.retain(|_, task| !task.is_finished());
-            reopens.retain(|_, task| !task.is_finished());
-            for (disk, config) in self.disks.open_disks() {
-                checks
-                    .entry(disk)
-                    .or_insert_with(|| tasks.spawn(self.clone().check(disk, config).boxed()));
-            }
-            for UnopenedDisk { config, .. } in self.disks.unopened() {
-                reopens.entry(config.path.clone()).or_insert_with(|| {
-                    tasks.spawn(self.clone().reopen(config, store.clone()).boxed())
-                });
-            }
-            sleep(CHECK_INTERVAL).await;
-        }
+        let (checks, reopens, not_before) = Default::default();
+        DiskChecks { monitor: self, store, checks, reopens, not_before }
     }
 
     async fn check(self, disk: DriveId, config: DiskConfig) {
         let was_reported = self.disks.fault(disk).is_some();
-        let mut found = self.probe(disk, &config).await;
-        if matches!(found, Some(Err(_))) && !was_reported {
-            // A fault must be seen twice, because udev removes and recreates links.
-            sleep(CHECK_INTERVAL).await;
-            found = self.probe(disk, &config).await;
-        }
+        // A new fault must be seen twice, because udev removes and recreates links.
+        let probes = Retry::every(CHECK_INTERVAL).at_most(if was_reported { 1 } else { 2 });
+        let found = probes.run(|_| true, || async { self.probe(disk, &config).await.transpose() });
+        let found = found.await.transpose();
         let path = config.path.display();
         let fault = match found {
             None => return,
@@ -128,24 +134,27 @@ impl DiskMonitor {
         // files at once, the last to ask therefore sees all faults and keeps serving. The remedy
         // depends on their answers, so it is reported only then.
         let has_lost_data = matches!(fault, BackingFault::Truncated { .. });
-        if has_lost_data || was_reported && self.is_dispensable(disk).await {
-            report(if has_lost_data { LOST_DATA } else { DISPENSABLE });
-            self.disks.set_fault(disk, Some(cause.clone()));
-            // The reconciler reports a shard that has stopped.
-            for (part, cause) in disk.parts().zip(std::iter::repeat(cause)) {
-                let _ = self
-                    .cluster
-                    .shard
-                    .of_disk(part)
-                    .run(move |shard| async move { shard.fail_disk(part, cause) })
-                    .await;
+        let is_dispensable = was_reported && !has_lost_data && self.is_dispensable(disk).await;
+        let known = self.disks.fault(disk).filter(|_| was_reported);
+        match plan::respond(&cause, known.as_deref(), has_lost_data, is_dispensable) {
+            Some(Response::Retire(remedy)) => {
+                report(remedy);
+                self.retire(disk, cause).await;
             }
-        } else if was_reported {
-            let fault = format!("{cause}; {STILL_SERVING}");
-            if self.disks.fault(disk).as_ref() != Some(&fault) {
+            Some(Response::KeepServing(fault)) => {
                 report(&fault);
                 self.disks.set_fault(disk, Some(fault));
             }
+            None => {}
+        }
+    }
+
+    async fn retire(&self, disk: DriveId, cause: String) {
+        self.disks.set_fault(disk, Some(cause.clone()));
+        for (part, cause) in disk.parts().zip(std::iter::repeat(cause)) {
+            let shard = self.cluster.shard.of_disk(part);
+            // The reconciler reports a shard that has stopped.
+            let _ = shard.run(move |shard| async move { shard.fail_disk(part, cause) }).await;
         }
     }
 
@@ -167,7 +176,7 @@ impl DiskMonitor {
             );
         }
         let config = config.clone();
-        self.disks.set_check_began(disk, Some(std::time::Instant::now()));
+        self.disks.set_check_began(disk, Some(Instant::now()));
         let inspected = spawn_blocking(move || inspect(&files, disk, &config)).await;
         self.disks.set_check_began(disk, None);
         match inspected.ok()? {
@@ -176,33 +185,16 @@ impl DiskMonitor {
         }
     }
 
-    /// Whether the disk has voters, and each of their volumes keeps a quorum of healthy voters without
-    /// it. Otherwise its open files may be the last way to read a volume.
     async fn is_dispensable(&self, disk: DriveId) -> bool {
         let catalogue = self.cluster.catalogue();
         let reports = self.cluster.reports(&Scope::everything(self.cluster.node_ids())).await;
-        let is_healthy = |copy: &&holdfast_meta::ReplicaMember| {
-            let holds = |report: &NodeReport| {
-                report.disks.iter().any(|held| held.disk == copy.disk && held.failure.is_none())
-                    && report.replica(copy.replica).is_some_and(|held| !held.suspect)
-            };
-            copy.disk.drive() != disk && reports.get(&copy.node).is_some_and(holds)
-        };
-        let sets = disk
-            .parts()
-            .flat_map(|part| catalogue.stripes_on_disk(part))
-            .map(|stripe| &stripe.get().set.members);
-        let mut sets =
-            sets.filter(|voters| voters.iter().any(|copy| copy.disk.drive() == disk)).peekable();
-        sets.peek().is_some()
-            && sets.all(|voters| 2 * voters.iter().filter(is_healthy).count() > voters.len())
+        plan::is_dispensable(&catalogue, &reports, disk)
     }
 
     /// Follows the size of the device or file system. The reconciler registers the new capacity.
     async fn resize(&self, disk: DriveId, config: &DiskConfig, extent: &DiskSize) {
         let Some((before, _)) = self.disks.capacity_and_open_time(disk) else { return };
         self.disks.set_underlying_bytes(disk, extent.free_bytes);
-        let tolerance = if extent.device_bytes.is_some() { 0 } else { before / RESIZE_DIVISOR };
         if let (Some(bytes), limit) = (extent.device_bytes, config.capacity_bytes) {
             // Only an undivided device has a fixed size in its store.
             let part = disk.first_part();
@@ -212,7 +204,7 @@ impl DiskMonitor {
             // The reconciler reports a shard that has stopped.
             let _ = enlarged.await;
         }
-        if extent.capacity_bytes.abs_diff(before) > tolerance {
+        if plan::is_resized(before, extent.capacity_bytes, extent.device_bytes.is_some()) {
             self.disks.set_capacity(disk, extent.capacity_bytes);
             let (path, from, to) =
                 (config.path.display(), before >> 20, extent.capacity_bytes >> 20);
@@ -223,20 +215,20 @@ impl DiskMonitor {
     }
 
     /// Opens a disk that was unavailable at the start, if it is back.
-    async fn reopen(self, config: DiskConfig, store: StoreConfig) {
+    async fn reopen(self, config: DiskConfig, store: StoreConfig) -> Option<Instant> {
         let (path, expected) = (config.path.clone(), self.known_disks.at(&config.path));
         let probed = path.clone();
         let identify = move || match drive_without_first_part(&probed) {
             Some(id) if expected == Some(id) && !probed.is_dir() => Ok(vec![id.first_part()]),
             _ => disk_ids_at(&probed),
         };
-        let Ok(Ok(ids)) = spawn_blocking(identify).await else { return };
+        let ids = spawn_blocking(identify).await.ok()?.ok()?;
         let is_back = |id: &DriveId| {
             expected.is_none_or(|expected| expected == *id)
                 && self.disks.capacity_and_open_time(*id).is_none()
         };
         if !ids.iter().any(|it| is_back(&it.drive())) {
-            return;
+            return None;
         }
         // Ignore `--overwrite`, which must not take effect during an automatic reopen.
         let store = StoreConfig { overwrite: Vec::new(), ..store };
@@ -252,10 +244,11 @@ impl DiskMonitor {
                 {
                     tracing::warn!(%disk, %error, "cannot record the disk's path");
                 }
+                None
             }
             Err(error) => {
                 tracing::debug!(path = %path.display(), %error, "the disk still cannot be opened");
-                sleep(REOPEN_BACKOFF).await;
+                Some(Instant::now() + REOPEN_BACKOFF)
             }
         }
     }

@@ -3,8 +3,11 @@
 //! Releases 0.6 and 0.7 store the same data below feature level 7, so only the peers that still run
 //! one of them show where the cluster comes from. Without that evidence, the full minimum applies.
 
-use crate::cluster::Cluster;
-use holdfast_meta::{Command, FeatureLevel, MAJORITY_MINIMUM_TAG, TagOwner, Tags};
+use crate::cluster::{
+    Cluster,
+    runner::{Controller, Next, Schedule},
+};
+use holdfast_meta::{Catalogue, Command, FeatureLevel, MAJORITY_MINIMUM_TAG, TagOwner, Tags};
 use holdfast_types::NodeId;
 use std::time::Duration;
 
@@ -14,30 +17,52 @@ const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Runs until the cluster has reached level 7, and no node has the tag.
-pub(crate) async fn run(cluster: Cluster) {
-    let mut pause = PAUSE_MIN;
-    loop {
-        let catalogue = cluster.catalogue();
-        let witnesses = Vec::from_iter(catalogue.majority_minimum_witnesses());
-        let is_ambiguous = catalogue.volumes().any(|it| catalogue.has_ambiguous_minimum(it));
-        let is_by_majority = if is_ambiguous {
+pub(crate) struct EarlierMinimum(pub(crate) Cluster);
+
+impl Controller for EarlierMinimum {
+    fn schedule(&self) -> Schedule {
+        Schedule::at_once().with_backoff(PAUSE_MIN, PAUSE_MAX)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (cluster, catalogue) = (&self.0, self.0.catalogue());
+        let mut versions = None;
+        if catalogue.volumes().any(|it| catalogue.has_ambiguous_minimum(it)) {
             let reports = cluster.summaries().await;
-            let version = |id: NodeId| reports.get(&id).map_or("", |it| it.version.as_str());
-            was_by_majority(&Vec::from_iter(catalogue.storage_nodes().map(|it| version(it.id))))
-        } else if catalogue.feature_level() < FeatureLevel::V7 {
-            None
-        } else if witnesses.is_empty() {
-            return;
-        } else {
-            Some(false)
-        };
-        match (is_by_majority, witnesses.first()) {
-            (Some(true), None) => set_tag(&cluster, cluster.me.id, true).await,
-            (Some(false), Some(node)) => set_tag(&cluster, *node, false).await,
-            _ => {}
+            let version = |id| reports.get(&id).map(|it| it.version.clone()).unwrap_or_default();
+            versions = Some(Vec::from_iter(catalogue.storage_nodes().map(|it| version(it.id))));
         }
-        tokio::time::sleep(pause).await;
-        pause = PAUSE_MAX.min(2 * pause);
+        match plan(&catalogue, versions) {
+            Step::Finish => return Next::Stop,
+            Step::Tag => set_tag(cluster, cluster.me.id, true).await,
+            Step::Untag(node) => set_tag(cluster, node, false).await,
+            Step::Wait => {}
+        }
+        // Until the upgrade is over, no pass can settle the question.
+        Next::Failed
+    }
+}
+
+enum Step {
+    Tag,
+    Untag(NodeId),
+    Wait,
+    Finish,
+}
+
+/// The storage nodes' `versions` are known only while a volume's minimum is ambiguous.
+fn plan(catalogue: &Catalogue, versions: Option<Vec<String>>) -> Step {
+    let witness = catalogue.majority_minimum_witnesses().next();
+    let is_by_majority = match versions {
+        Some(all) => was_by_majority(&Vec::from_iter(all.iter().map(String::as_str))),
+        None if catalogue.feature_level() < FeatureLevel::V7 => None,
+        None if witness.is_none() => return Step::Finish,
+        None => Some(false),
+    };
+    match (is_by_majority, witness) {
+        (Some(true), None) => Step::Tag,
+        (Some(false), Some(node)) => Step::Untag(node),
+        _ => Step::Wait,
     }
 }
 

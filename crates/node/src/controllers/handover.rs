@@ -6,20 +6,23 @@
 //! catalogue changes, the old engine resumes, and serves until the catalogue does name another
 //! node.
 
+mod plan;
+
 use crate::{
-    cluster::{Cluster, PROPOSE_MAX},
+    cluster::{Cluster, PROPOSE_MAX, runner::Retry},
     frontends::{exports::ExportList, relay, shard_exports},
     security::{KeyUnavailable, volume_keys},
 };
 use holdfast_engine::runtime::ShardGone;
-use holdfast_meta::{Command, ProposeError, SchedulingState, Volume};
+use holdfast_meta::{Catalogue, Command, ProposeError, Volume};
 use holdfast_types::{Epoch, NodeId, VolumeId};
+use plan::{Exits, departure};
 use std::{
     collections::BTreeSet,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// The timeout for in-flight requests to complete. Client I/O is paused during this wait.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -122,10 +125,11 @@ pub(crate) async fn wait_for_release(cluster: &Cluster, volume: VolumeId) {
     }
     let is_serving = AtomicBool::new(false);
     let gone = async {
+        let mut poll = Retry::every(POLL_INTERVAL);
         for node in nodes {
             while let Some(serves) = engine_serves(cluster, node, volume).await {
                 is_serving.store(serves, Ordering::Relaxed);
-                sleep(POLL_INTERVAL).await;
+                poll.again().await;
             }
             is_serving.store(false, Ordering::Relaxed);
         }
@@ -153,47 +157,15 @@ async fn await_release(
 /// volumes stay attached here, and are served again after the next start.
 pub(crate) async fn evacuate_engines(cluster: &Cluster) {
     let (me, catalogue) = (cluster.me.id, cluster.catalogue());
-    let mine = |volume: &&Volume| volume.attached.is_some_and(|attached| attached.node == me);
-    let relayed = |volume: &&Volume| volume.has_remote_clients();
-    let leaving: Vec<&Volume> = catalogue.volumes_on(me).filter(mine).filter(relayed).collect();
+    let leaving = plan::leaving(&catalogue, me);
     if leaving.is_empty() {
         return;
     }
-    let Ok(status) = cluster.shard.status_of(Vec::new()).await else { return };
-    let peers: Vec<NodeId> = status.peers.iter().filter(|it| it.alive).map(|it| it.node).collect();
-    let (lagging, hosts) =
-        tokio::join!(cluster.lagging_among(peers.clone()), cluster.engine_hosts(peers.clone()));
-    let paths = hosts.broken_paths();
-    let alive = |node: NodeId| peers.contains(&node) && !lagging.contains(&node);
-    let stays = |node: NodeId| {
-        alive(node)
-            && hosts.unfit(node).is_none()
-            && catalogue.scheduling_state(node) != SchedulingState::Draining
-    };
-    let candidates = leaving.iter().flat_map(|volume| {
-        let nodes = volume.copies().map(|copy| copy.node).chain(catalogue.relays(volume.id));
-        nodes.filter(|node| alive(*node)).map(|node| (volume.id, node))
-    });
-    let candidates: BTreeSet<_> = candidates.collect();
-    // If this times out, the handover itself still checks the key.
-    let keyless = timeout(KEYS_MAX, volume_keys::nodes_without_key(cluster, candidates))
-        .await
-        .unwrap_or_default();
+    let Some(exits) = observe_exits(cluster, &catalogue, &leaving).await else { return };
     let mut sent = Vec::new();
     for volume in leaving {
-        let has_key = |node| !keyless.contains(&(volume.id, node));
         // The catalogue now includes the earlier moves, which spreads the engines across nodes.
-        let now = cluster.catalogue();
-        // This node's replica is about to stop, so the new engine needs a quorum among the peers.
-        let is_fit = |node| {
-            has_key(node) && !paths.cut_off(&now, (volume.id, node), |it| peers.contains(&it))
-        };
-        let best = now.next_engine_node(volume, |node| stays(node) && is_fit(node));
-        let Some(to) =
-            best.or_else(|| now.next_engine_node(volume, |node| alive(node) && is_fit(node)))
-        else {
-            continue;
-        };
+        let Some(to) = exits.destination(&cluster.catalogue(), volume) else { continue };
         if let Err(error) = cluster.propose(Command::MoveEngine { volume: volume.id, to }).await {
             tracing::debug!(%error, "cannot request an engine move; the remaining engines stay until the node stops");
             break;
@@ -201,15 +173,35 @@ pub(crate) async fn evacuate_engines(cluster: &Cluster) {
         sent.push(volume.id);
     }
     let gone = async {
+        let mut poll = Retry::every(POLL_INTERVAL);
         for volume in sent {
             while is_leaving(cluster, volume).await {
-                sleep(POLL_INTERVAL).await;
+                poll.again().await;
             }
         }
     };
     if timeout(EVACUATE_MAX, gone).await.is_err() {
         tracing::warn!("some engines have not moved to other nodes yet; their clients must wait");
     }
+}
+
+async fn observe_exits(
+    cluster: &Cluster,
+    catalogue: &Catalogue,
+    leaving: &[&Volume],
+) -> Option<Exits> {
+    let status = cluster.shard.status_of(Vec::new()).await.ok()?;
+    let peers: Vec<NodeId> = status.peers.iter().filter(|it| it.alive).map(|it| it.node).collect();
+    let (lagging, hosts) =
+        tokio::join!(cluster.lagging_among(peers.clone()), cluster.engine_hosts(peers.clone()));
+    let unfit = peers.iter().copied().filter(|it| hosts.unfit(*it).is_some()).collect();
+    let current = peers.iter().copied().filter(|it| !lagging.contains(it)).collect();
+    let mut exits =
+        Exits { peers, current, unfit, paths: hosts.broken_paths(), keyless: BTreeSet::new() };
+    let keyless = volume_keys::nodes_without_key(cluster, exits.candidates(catalogue, leaving));
+    // If this times out, the handover itself still checks the key.
+    exits.keyless.extend(timeout(KEYS_MAX, keyless).await.unwrap_or_default());
+    Some(exits)
 }
 
 /// Whether a move still needs this node. After the catalogue names the new node, the local engine
@@ -266,26 +258,10 @@ async fn await_commit<T>(
     }
 }
 
-/// Judges a proposal by its `error`, and by where the volume was attached before and after it.
-fn departure(
-    was_here: bool,
-    error: Option<HandoverError>,
-    is_here: bool,
-) -> Result<Departure, HandoverError> {
-    match error {
-        // The proposal may still commit, but clients do not wait for it. If it commits, this engine
-        // stops as it does whenever the catalogue names another node.
-        Some(reason) if is_here => Err(reason),
-        Some(HandoverError::Propose(ProposeError::Rejected(_))) => Ok(Departure::Overtaken),
-        _ if was_here => Ok(Departure::HandedOver),
-        _ => Ok(Departure::Overtaken),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_meta::Rejected;
+    use tokio::time::sleep;
 
     #[tokio::test]
     async fn a_late_commit_is_awaited_only_while_it_is_likely() {
@@ -309,14 +285,5 @@ mod tests {
             await_release(std::future::pending::<()>(), &serving)
         );
         assert_eq!(released, (true, false, false));
-    }
-
-    #[test]
-    fn a_failover_that_came_first_is_no_handover() {
-        let rejected = ProposeError::Rejected(Rejected::NotAttached(None));
-        assert_eq!(departure(true, Some(rejected.into()), false).unwrap(), Departure::Overtaken);
-        assert_eq!(departure(false, None, false).unwrap(), Departure::Overtaken);
-        assert_eq!(departure(true, None, false).unwrap(), Departure::HandedOver);
-        assert!(departure(true, Some(HandoverError::CommitTimedOut), true).is_err());
     }
 }

@@ -2,10 +2,10 @@
 
 use crate::{
     NodeError, PlacementConfig,
-    cluster::{Cluster, PROPOSE_MAX},
+    cluster::{Cluster, PROPOSE_MAX, runner::Retry},
     storage::{disk_format, disk_parts, disks::DiskInventory},
 };
-use holdfast_engine::runtime::DiskStatus;
+use holdfast_engine::runtime::{DiskStatus, ShardStatus};
 use holdfast_meta::{
     Catalogue, Command, ComputeChange, DiskClaim, DiskSpec, FeatureLevel, MetaStatus, NodeSpec,
     ProposeError, ProvisioningChange, REINSTALLED_TAG, Rejected, ReplicaLabel, TagOwner,
@@ -39,8 +39,8 @@ pub(crate) async fn await_engines_if_moved(cluster: &Cluster) {
         catalogue.stripes_on(me).filter(|it| it.volume.attached.is_some_and(|at| at.node == me));
     let mut waiting: Vec<_> = here.map(|stripe| stripe.id).collect();
     let started = async {
-        while !waiting.is_empty() {
-            tokio::time::sleep(POLL_INTERVAL).await;
+        let mut poll = Retry::every(POLL_INTERVAL).pausing_first();
+        while !waiting.is_empty() && poll.next().await {
             let Ok(status) = cluster.shard.status_of(waiting.clone()).await else { return };
             waiting.retain(|id| status.volumes.iter().all(|engine| engine.volume != *id));
         }
@@ -64,17 +64,8 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
         return Err(NodeError::Removed { node: cluster.me.id });
     }
     let is_compute = cluster.meta.is_compute();
-    let held = catalogue.node(cluster.me.id).filter(|held| held.is_compute == is_compute);
-    if held.is_none() && !is_compute && catalogue.storage_nodes().count() >= NODES_MAX {
-        return Err(NodeError::ClusterFull { nodes: NODES_MAX });
-    }
-    if held.is_none_or(|held| held.spec() != *cluster.me) {
-        let me = NodeSpec::clone(&cluster.me);
-        cluster.release_name(&me).await;
-        let command = match is_compute {
-            true => Command::Compute(ComputeChange::Register(me, None)),
-            false => Command::PutNode(me),
-        };
+    if let Some(command) = plan_node(&catalogue, &cluster.me, is_compute)? {
+        cluster.release_name(&cluster.me).await;
         match cluster.propose(command).await {
             Ok(_) => {}
             // The cluster has just forgotten this node, which now enrols again.
@@ -101,22 +92,7 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
         status = cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
     }
     let mut all = true;
-    // A drive is new to the cluster only if none of its parts holds replicas, so all must be open.
-    // A damaged drive is judged by its intact parts, if they hold replicas or are in the catalogue.
-    let is_identified = |drive: DriveId| {
-        let mut parts = status.disks.iter().filter(|it| it.disk.drive() == drive);
-        disks.failure(drive).is_some()
-            && parts.any(|it| !it.replicas.is_empty() || catalogue.part(it.disk).is_some())
-    };
-    let is_open = |part| status.disks.iter().any(|it| it.disk == part);
-    let partial: Vec<_> = status
-        .disks
-        .iter()
-        .map(|it| it.disk.drive())
-        .filter(|it| {
-            catalogue.drive(*it).is_none() && !it.parts().all(is_open) && !is_identified(*it)
-        })
-        .collect();
+    let partial = partial_drives(&catalogue, disks, &status);
     for disk in crate::cluster::SummedStatus::of(status)
         .disks
         .iter()
@@ -125,6 +101,47 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
         all &= register_disk(cluster, &catalogue, disks, disk).await;
     }
     Ok(all)
+}
+
+/// The command that updates this node's entry, unless that is current.
+fn plan_node(
+    catalogue: &Catalogue,
+    me: &NodeSpec,
+    is_compute: bool,
+) -> Result<Option<Command>, NodeError> {
+    let held = catalogue.node(me.id).filter(|held| held.is_compute == is_compute);
+    if held.is_none() && !is_compute && catalogue.storage_nodes().count() >= NODES_MAX {
+        return Err(NodeError::ClusterFull { nodes: NODES_MAX });
+    }
+    Ok(held.is_none_or(|held| held.spec() != *me).then(|| match is_compute {
+        true => Command::Compute(ComputeChange::Register(me.clone(), None)),
+        false => Command::PutNode(me.clone()),
+    }))
+}
+
+/// The drives that cannot be registered yet.
+///
+/// A drive is new to the cluster only if none of its parts holds replicas, so all must be open.
+/// A damaged drive is judged by its intact parts, if they hold replicas or are in the catalogue.
+fn partial_drives(
+    catalogue: &Catalogue,
+    disks: &DiskInventory,
+    status: &ShardStatus,
+) -> Vec<DriveId> {
+    let is_identified = |drive: DriveId| {
+        let mut parts = status.disks.iter().filter(|it| it.disk.drive() == drive);
+        disks.failure(drive).is_some()
+            && parts.any(|it| !it.replicas.is_empty() || catalogue.part(it.disk).is_some())
+    };
+    let is_open = |part| status.disks.iter().any(|it| it.disk == part);
+    status
+        .disks
+        .iter()
+        .map(|it| it.disk.drive())
+        .filter(|it| {
+            catalogue.drive(*it).is_none() && !it.parts().all(is_open) && !is_identified(*it)
+        })
+        .collect()
 }
 
 /// Whether the node that has this node's name is expected to lose it at the next attempt. The

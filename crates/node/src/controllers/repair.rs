@@ -21,7 +21,7 @@ use crate::{
     Config,
     cluster::{
         Cluster, NodeStates, PROPOSE_MAX, SCOPE_VOLUMES_MAX, Scope, name_of,
-        runner::{Controller, Leadership, Next, Schedule},
+        runner::{Controller, Next, Schedule},
         work::Work,
     },
     peer::Topic,
@@ -86,7 +86,6 @@ pub(crate) fn observed_state(
 /// The repair controller, which runs on the metadata leader.
 pub(crate) struct RepairController {
     cluster: Cluster,
-    leadership: Leadership,
     rules: RepairPolicy,
     key_holders: KeyHolders,
     room: RoomForRebuilds,
@@ -108,7 +107,7 @@ struct Term {
 
 impl Controller for RepairController {
     fn schedule(&self) -> Schedule {
-        Schedule::every(PASS_INTERVAL).on_leader(&self.leadership)
+        Schedule::every(PASS_INTERVAL).on_leader(&self.cluster.leadership)
     }
 
     async fn pass(&mut self) -> Next {
@@ -138,10 +137,9 @@ impl Controller for RepairController {
 }
 
 impl RepairController {
-    pub(crate) fn new(cluster: Cluster, leadership: Leadership, rules: RepairPolicy) -> Self {
+    pub(crate) fn new(cluster: Cluster, rules: RepairPolicy) -> Self {
         Self {
             cluster,
-            leadership,
             rules,
             key_holders: KeyHolders::default(),
             room: RoomForRebuilds::default(),

@@ -1,5 +1,7 @@
 //! Evaluates and runs the schedules of snapshots, backups and drills (ADR 0067).
 
+mod plan;
+
 use super::{
     backups::start::{self, BackupRequest},
     snapshots::{
@@ -8,18 +10,18 @@ use super::{
     },
 };
 use crate::{
-    clock::{TOLERANCE_S, compact_time, next_name, now_ms, now_s},
+    clock::{TOLERANCE_S, now_ms},
     cluster::{Cluster, PROPOSE_MAX},
 };
 use holdfast_api::types as api;
 use holdfast_calendar::{CalendarError, Cron, Retention, Zone, earlier_meaning};
 use holdfast_meta::{
-    BackupChange, BackupKind, Catalogue, Command, DrillChange, FeatureLevel, ProposeError,
-    Schedule, ScheduleAction, ScheduleKey, ScheduleOptions, ScheduleSpec, SnapshotChange,
-    SnapshotLabel, SnapshotName, Volume,
+    BackupChange, Catalogue, Command, ProposeError, Schedule, ScheduleAction, ScheduleKey,
+    ScheduleOptions, ScheduleSpec, SnapshotChange, SnapshotLabel, SnapshotName, Volume,
 };
 use holdfast_types::VolumeId;
 use parking_lot::Mutex;
+use plan::Run;
 use std::collections::BTreeMap;
 
 /// The number of results that [`earlier_cron`] caches. Volumes share few distinct expressions.
@@ -122,7 +124,7 @@ pub(super) fn active(catalogue: &Catalogue, id: VolumeId) -> Vec<(ScheduleKey, S
 /// Selects the snapshots or backups of a schedule that a controller must delete. `items` are in
 /// creation order, each with its Unix time in milliseconds.
 pub(super) fn expired<T>(
-    cluster: &Cluster,
+    settled_s: u64,
     volume: &Volume,
     key: &ScheduleKey,
     mut items: Vec<(T, u64)>,
@@ -138,7 +140,7 @@ pub(super) fn expired<T>(
     // Whatever precedes an item from before a recovery is from before it too, whatever its date.
     let recovered = items.iter().rposition(|(_, at_ms)| Some(*at_ms) <= volume.recovered_ms());
     items.drain(..recovered.map_or(0, |at| at + 1));
-    let now_ms = cluster.clock.read().settled_s.saturating_add(TOLERANCE_S).saturating_mul(1000);
+    let now_ms = settled_s.saturating_add(TOLERANCE_S).saturating_mul(1000);
     let [daily, weekly, monthly] = spec.options.keep_periods;
     Retention { last: spec.schedule.keep, daily, weekly, monthly }
         .expired(&zone, now_ms, due_s, items)
@@ -149,40 +151,23 @@ pub(super) async fn run_due(cluster: &Cluster, id: VolumeId) -> Result<(), Sched
     cluster.meta.read_barrier(PROPOSE_MAX).await?;
     let mut result = Ok(());
     let catalogue = cluster.catalogue();
-    for (key, spec) in active(&catalogue, id) {
-        let now_s = now_s();
-        if due_s(&spec, now_s) <= now_s
-            && let Some(volume) = catalogue.volume(id)
-            && let Err(cause) = run(cluster, &catalogue, volume, &key, &spec).await
-        {
-            result = result.and(Err(ScheduleError::Run(key.0, cause)));
-        }
+    for (key, _) in active(&catalogue, id) {
+        // The previous run may have taken seconds.
+        let catalogue = cluster.catalogue();
+        let found = catalogue.volume(id).and_then(|it| Some((it, it.schedule(&key)?)));
+        let Some((volume, spec)) = found else { continue };
+        let ran = match plan::run(&catalogue, volume, (&key, &spec), now_ms()) {
+            Ok(None) => Ok(()),
+            Ok(Some(Run::Snapshot(name))) => take_snapshot(cluster, volume, &key, name).await,
+            Ok(Some(Run::Backup(request))) => start_backup(cluster, id, request).await,
+            Ok(Some(Run::Drill(request))) => {
+                cluster.propose(Command::Backup(*request)).await.map(drop).map_err(Into::into)
+            }
+            Err(refusal) => Err(refusal),
+        };
+        result = result.and(ran.map_err(|cause| ScheduleError::Run(key.0, cause)));
     }
     result
-}
-
-async fn run(
-    cluster: &Cluster,
-    catalogue: &Catalogue,
-    volume: &Volume,
-    key: &ScheduleKey,
-    spec: &ScheduleSpec,
-) -> Result<(), RunError> {
-    let name = timed_name(volume, &key.1, spec)?;
-    match (key.clone(), spec.target.clone()) {
-        (_, None) => take_snapshot(cluster, volume, key, free_name(catalogue, volume, name)).await,
-        ((ScheduleAction::Drill, schedule), Some(target)) => {
-            let change = DrillChange::Request(Some(schedule));
-            let request =
-                BackupChange::Drill { volume: volume.id, target, requested_ms: now_ms(), change };
-            cluster.propose(Command::Backup(request)).await.map(drop).map_err(Into::into)
-        }
-        ((_, schedule), Some(target)) => {
-            let kind = BackupKind::Scheduled(schedule);
-            start_backup(cluster, volume.id, BackupRequest { target, name, kind, full: false })
-                .await
-        }
-    }
 }
 
 async fn take_snapshot(
@@ -191,24 +176,14 @@ async fn take_snapshot(
     key: &ScheduleKey,
     name: SnapshotName,
 ) -> Result<(), RunError> {
-    // Below level 6, the state machine would apply the outdated retention.
-    if before.recovered_ms().is_some() && cluster.catalogue().feature_level() < FeatureLevel::V6 {
-        return Err(RunError::OutdatedRetention);
-    }
     let label = SnapshotLabel {
         name: Some(name.clone()),
         schedule: Some(key.1.clone()),
         ..Default::default()
     };
     create(cluster, &[before.id], &label).await?;
-    let catalogue = cluster.catalogue();
-    let Some(volume) = catalogue.volume(before.id) else { return Ok(()) };
-    if volume.schedule(key).is_some_and(|it| Some(it) == before.schedule(key)) {
-        return Err(RunError::NameTaken(name));
-    }
-    let own = catalogue.scheduled_snapshots(volume.id, &key.1);
-    let own: Vec<_> = own.iter().map(|it| (it.id, it.label.created_ms)).collect();
-    for id in expired(cluster, volume, key, own) {
+    let settled_s = cluster.clock.read().settled_s;
+    for id in plan::after_snapshot(&cluster.catalogue(), before, key, name, settled_s)? {
         match snapshots::propose(cluster, SnapshotChange::Delete(vec![id])).await {
             // A snapshot that is in use stays until a later run.
             Ok(()) | Err(ProposeError::Rejected(_)) => {}
@@ -223,46 +198,9 @@ async fn start_backup(
     volume: VolumeId,
     request: BackupRequest,
 ) -> Result<(), RunError> {
-    // A backup that takes longer than the interval delays the next one.
-    if cluster
-        .catalogue()
-        .backup_jobs(volume, &request.target)
-        .iter()
-        .any(|(_, job)| job.kind == request.kind)
-    {
-        return Err(RunError::StillUploading);
-    }
     let Err(error) = start::from_volumes(cluster, &[volume], &request).await else { return Ok(()) };
     let note = BackupChange::NoteError { volume, target: request.target, error: error.to_string() };
     // If this proposal fails, the event still records the error.
     let _ = cluster.propose(Command::Backup(note)).await;
     Err(error.into())
-}
-
-/// Skips the names of finished snapshots, which runs under another clock may have taken. The name of
-/// an unfinished snapshot stays, so that a new leader completes its predecessor's run.
-fn free_name(catalogue: &Catalogue, volume: &Volume, mut name: SnapshotName) -> SnapshotName {
-    while catalogue.snapshot_by_name(&volume.name.at(&name)).is_some_and(|it| it.lsn().is_some())
-        && let Some(next) = next_name(name.as_str()).and_then(|next| next.parse().ok())
-    {
-        name = next;
-    }
-    name
-}
-
-/// `SCHEDULE-YYYYMMDD-HHMMSS`, with the latest time at which the schedule was due, in UTC.
-fn timed_name(
-    volume: &Volume,
-    name: &SnapshotName,
-    spec: &ScheduleSpec,
-) -> Result<SnapshotName, CalendarError> {
-    let now_s = now_s();
-    let due_s =
-        latest_s(spec, stored_cron(spec)?.as_ref(), now_s).ok_or(CalendarError::OutOfRange)?;
-    // A recovered catalogue may have forgotten a run with this name, so the name's timestamp is
-    // never earlier than the recovery.
-    let recovered_s = volume.recovered_ms().map_or(0, |at_ms| now_s.min(at_ms.div_ceil(1000)));
-    let name =
-        compact_time(due_s.max(recovered_s)).and_then(|time| format!("{name}-{time}").parse().ok());
-    name.ok_or(CalendarError::OutOfRange)
 }

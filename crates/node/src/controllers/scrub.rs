@@ -9,7 +9,15 @@ pub(crate) mod compare;
 mod detached;
 mod snapshots;
 
-use crate::{ScrubConfig, clock::now_s, cluster::Cluster, peer::ScrubRecord};
+use crate::{
+    ScrubConfig,
+    clock::now_s,
+    cluster::{
+        Cluster,
+        runner::{Controller, Next, Schedule},
+    },
+    peer::ScrubRecord,
+};
 use compare::compare_part;
 pub(crate) use detached::scrubbing_node;
 use holdfast_engine::scrub::{PART_SLOTS, Scrub, ScrubStep, ScrubTotals, SnapshotSlots};
@@ -165,21 +173,44 @@ fn parse(text: &str) -> BTreeMap<StripeId, ScrubRecord> {
     lines.filter_map(known).collect()
 }
 
-/// Scrubs until it is dropped.
-pub(crate) async fn run(cluster: Cluster, scrubs: ScrubSchedule, config: ScrubConfig) {
-    let poll_interval =
-        Duration::from_millis(config.every_ms / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
-    let mut seen = Arc::default();
-    loop {
-        while let Some(id) = next(&cluster, &scrubs, &mut seen, config).await {
-            if let Some(stripe) = seen.stripe(id) {
-                scrub(&cluster, &scrubs, stripe, config).await;
+/// The scrub controller. Each pass performs one step of one scrub.
+pub(crate) struct Scrubber {
+    cluster: Cluster,
+    scrubs: ScrubSchedule,
+    config: ScrubConfig,
+    /// The catalogue from which the last volume was chosen.
+    seen: Arc<Catalogue>,
+    running: Option<Run>,
+}
+
+/// A scrub in progress.
+struct Run {
+    id: StripeId,
+    scrub: Scrub,
+    began: Instant,
+    is_new: bool,
+}
+
+impl Controller for Scrubber {
+    fn schedule(&self) -> Schedule {
+        let tenth = Duration::from_millis(self.config.every_ms / 10);
+        let polls = Schedule::every(tenth.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
+        polls.starting_now().or_on_signal(&self.scrubs.woken)
+    }
+
+    async fn pass(&mut self) -> Next {
+        if self.running.is_none() {
+            self.running = self.begin().await;
+        }
+        let Some(mut run) = self.running.take() else { return Next::Idle };
+        match step(&self.cluster, &self.scrubs, run.id, &mut run.scrub).await {
+            Ok(Some(pause)) => {
+                self.running = Some(run);
+                return Next::After(pause);
             }
+            ended => self.end(run, ended.map(drop)).await,
         }
-        tokio::select! {
-            () = tokio::time::sleep(poll_interval) => {}
-            () = scrubs.woken.notified() => {}
-        }
+        Next::NOW
     }
 }
 
@@ -217,54 +248,64 @@ async fn save(scrubs: &ScrubSchedule) {
     }
 }
 
-async fn scrub(
-    cluster: &Cluster,
-    scrubs: &ScrubSchedule,
-    stripe: StripeRef<'_>,
-    config: ScrubConfig,
-) {
-    let (id, name) = (stripe.id, &stripe.volume.name);
-    let every = Duration::from_millis(config.every_ms);
-    // An interrupted scrub starts over after a full interval, so that one offline replica cannot
-    // keep the others from being read on schedule.
-    let unfinished = scrubs.unfinished.lock().remove(&id).filter(|(_, at)| at.elapsed() < every);
-    let is_new = unfinished.is_none();
-    let (mut scrub, began) = match unfinished {
-        Some(unfinished) => unfinished,
-        None => {
-            let scrub = Scrub::new(stripe.volume.size_bytes, PART_SLOTS, config.bytes_per_s);
-            (scrub.with_snapshots(snapshots::list(cluster, stripe).await), Instant::now())
+impl Scrubber {
+    pub(crate) fn new(cluster: Cluster, scrubs: ScrubSchedule, config: ScrubConfig) -> Self {
+        Self { cluster, scrubs, config, seen: Arc::default(), running: None }
+    }
+
+    async fn begin(&mut self) -> Option<Run> {
+        let Self { cluster, scrubs, config, seen, .. } = self;
+        let id = next(cluster, scrubs, seen, *config).await?;
+        // An interrupted scrub starts over after a full interval, so that one offline replica cannot
+        // keep the others from being read on schedule.
+        let (every, unfinished) =
+            (Duration::from_millis(config.every_ms), scrubs.unfinished.lock().remove(&id));
+        if let Some((scrub, began)) = unfinished.filter(|(_, at)| at.elapsed() < every) {
+            return Some(Run { id, scrub, began, is_new: false });
         }
-    };
-    let ended = drive(cluster, scrubs, id, &mut scrub).await;
-    let ScrubTotals { blocks, repaired: mended, unrepaired: unmended, different } = scrub.totals();
-    if (is_new || ended.is_ok()) && mended + unmended + different > 0 {
-        cluster.events.record(format!(
-            "volume {stripe}: scrub repaired {mended} bad copies of blocks and could not repair \
-             {unmended}; {different} blocks differ between replicas"
+        let stripe = seen.stripe(id)?;
+        let scrub = Scrub::new(stripe.volume.size_bytes, PART_SLOTS, config.bytes_per_s);
+        let scrub = scrub.with_snapshots(snapshots::list(cluster, stripe).await);
+        Some(Run { id, scrub, began: Instant::now(), is_new: true })
+    }
+
+    async fn end(&self, Run { id, scrub, began, is_new }: Run, ended: Result<(), Interruption>) {
+        let Self { cluster, scrubs, config, seen, .. } = self;
+        let stripe = seen.stripe(id).unwrap_or_else(|| unreachable!("it was chosen from `seen`"));
+        let (name, every) = (&stripe.volume.name, Duration::from_millis(config.every_ms));
+        let ScrubTotals { blocks, repaired: mended, unrepaired: unmended, different } =
+            scrub.totals();
+        if (is_new || ended.is_ok()) && mended + unmended + different > 0 {
+            cluster.events.record(format!(
+                "volume {stripe}: scrub repaired {mended} bad copies of blocks and could not repair \
+                 {unmended}; {different} blocks differ between replicas"
         ));
-    }
-    if let Err(why) = ended {
-        if is_new {
-            cluster.events.record_for(id, format!("volume {name}: scrub did not finish: {why}"));
         }
-        // A request that arrived meanwhile starts a new scrub at once instead of resuming this one.
-        if !scrubs.requested.lock().contains_key(&id) {
-            scrubs.unfinished.lock().insert(id, (scrub, began));
-            scrubs
-                .requested
-                .lock()
-                .entry(id)
-                .or_insert(Instant::now() + RESUME_DELAY.min(every.max(POLL_INTERVAL_MIN)));
+        if let Err(why) = ended {
+            if is_new {
+                cluster
+                    .events
+                    .record_for(id, format!("volume {name}: scrub did not finish: {why}"));
+            }
+            // A request that arrived meanwhile starts a new scrub at once instead of resuming this one.
+            if !scrubs.requested.lock().contains_key(&id) {
+                scrubs.unfinished.lock().insert(id, (scrub, began));
+                scrubs
+                    .requested
+                    .lock()
+                    .entry(id)
+                    .or_insert(Instant::now() + RESUME_DELAY.min(every.max(POLL_INTERVAL_MIN)));
+            }
+            scrubs.set(id, |known| known.percent = None);
+            return;
         }
-        scrubs.set(id, |known| known.percent = None);
-        return;
+        tracing::info!(volume = %name, blocks, mended, unmended, different, "volume scrubbed");
+        let different = different + unmended;
+        let done =
+            ScrubRecord { at_s: now_s(), blocks, repaired: mended, different, percent: None };
+        scrubs.set(id, |known| *known = done);
+        save(scrubs).await;
     }
-    tracing::info!(volume = %name, blocks, mended, unmended, different, "volume scrubbed");
-    let different = different + unmended;
-    let done = ScrubRecord { at_s: now_s(), blocks, repaired: mended, different, percent: None };
-    scrubs.set(id, |known| *known = done);
-    save(scrubs).await;
 }
 
 /// Why a scrub cannot continue now.
@@ -281,41 +322,40 @@ enum Interruption {
     Incomplete(String),
 }
 
-/// Performs a scrub's steps until it completes or is interrupted.
-async fn drive(
+/// Performs a scrub's next step. Returns the pause before the one that follows, if one does.
+async fn step(
     cluster: &Cluster,
     scrubs: &ScrubSchedule,
     id: StripeId,
     scrub: &mut Scrub,
-) -> Result<(), Interruption> {
-    loop {
-        scrubs.set(id, |known| known.percent = Some(scrub.percent()));
-        // A scrub can take hours, during which replicas and engines may move.
-        let catalogue = cluster.catalogue();
-        let stripe = catalogue.stripe(id).ok_or(Interruption::Deleted)?;
-        if scrubbing_node(&catalogue, stripe) != Some(cluster.me.id) {
-            return Err(Interruption::Moved);
-        }
-        match scrub.step() {
-            ScrubStep::Compare(slots) => compare_step(cluster, stripe, scrub, None, slots).await,
-            ScrubStep::CompareSnapshot(snapshot, slots) => {
-                compare_step(cluster, stripe, scrub, Some(snapshot), slots).await;
-            }
-            ScrubStep::RepairSnapshot(snapshot, bad) => {
-                for block in bad {
-                    snapshots::repair_block(cluster, stripe, snapshot, block).await;
-                }
-            }
-            ScrubStep::Repair(bad) => {
-                if !repair_blocks(cluster, stripe, bad).await {
-                    return Err(Interruption::NoEngine);
-                }
-            }
-            ScrubStep::Pause(ms) => tokio::time::sleep(Duration::from_millis(ms)).await,
-            ScrubStep::Later(why) => return Err(Interruption::Incomplete(why)),
-            ScrubStep::Done => return Ok(()),
-        }
+) -> Result<Option<Duration>, Interruption> {
+    scrubs.set(id, |known| known.percent = Some(scrub.percent()));
+    // A scrub can take hours, during which replicas and engines may move.
+    let catalogue = cluster.catalogue();
+    let stripe = catalogue.stripe(id).ok_or(Interruption::Deleted)?;
+    if scrubbing_node(&catalogue, stripe) != Some(cluster.me.id) {
+        return Err(Interruption::Moved);
     }
+    match scrub.step() {
+        ScrubStep::Compare(slots) => compare_step(cluster, stripe, scrub, None, slots).await,
+        ScrubStep::CompareSnapshot(snapshot, slots) => {
+            compare_step(cluster, stripe, scrub, Some(snapshot), slots).await;
+        }
+        ScrubStep::RepairSnapshot(snapshot, bad) => {
+            for block in bad {
+                snapshots::repair_block(cluster, stripe, snapshot, block).await;
+            }
+        }
+        ScrubStep::Repair(bad) => {
+            if !repair_blocks(cluster, stripe, bad).await {
+                return Err(Interruption::NoEngine);
+            }
+        }
+        ScrubStep::Pause(ms) => return Ok(Some(Duration::from_millis(ms))),
+        ScrubStep::Later(why) => return Err(Interruption::Incomplete(why)),
+        ScrubStep::Done => return Ok(None),
+    }
+    Ok(Some(Duration::ZERO))
 }
 
 async fn compare_step(

@@ -2,14 +2,16 @@
 //! new set until it gets an answer, so a proposal is retried until its outcome is *known*. A
 //! timeout is not an outcome.
 
-use crate::cluster::{Cluster, PROPOSE_MAX, name_of};
-use crate::peer::CurrentSet;
+use crate::{
+    cluster::{Cluster, PROPOSE_MAX, name_of, runner::Retry},
+    peer::CurrentSet,
+};
 use futures_util::FutureExt as _;
 use holdfast_engine::runtime::{SetAnswer, SetProposal};
 use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected};
-use holdfast_types::{Backoff, Epoch, Generation, ReplicaId, StripeId};
+use holdfast_types::{Epoch, Generation, ReplicaId, StripeId};
 use std::time::Duration;
-use tokio::{sync::mpsc, task::JoinSet};
+use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
 /// The capacity of the proposal queue: roughly one for each volume that a node can serve.
 pub(crate) const PROPOSALS_MAX: usize = 1024;
@@ -28,6 +30,12 @@ struct ProposedSet {
     members: Vec<ReplicaId>,
 }
 
+/// The known outcome of a proposal.
+enum Outcome {
+    Answer(SetAnswer),
+    Deleted,
+}
+
 /// Handles the engines' proposals until the shards stop.
 pub(crate) async fn forward(cluster: Cluster, mut proposals: mpsc::Receiver<SetProposal>) {
     let mut asking = JoinSet::new();
@@ -40,19 +48,19 @@ pub(crate) async fn forward(cluster: Cluster, mut proposals: mpsc::Receiver<SetP
 async fn propose(cluster: Cluster, proposal: SetProposal) {
     let SetProposal { volume: stripe, epoch, generation, members, mut answer } = proposal;
     let wanted = ProposedSet { stripe, epoch, generation, members };
-    let asked = async {
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
-        loop {
-            if let Some(answer) = propose_once(&cluster, &wanted).await {
-                return answer;
-            }
-            tokio::time::sleep(backoff.next_delay()).await;
-        }
-    };
-    let said = tokio::select! {
-        said = asked => said,
+    let asked = Retry::backoff(RETRY_FIRST, RETRY_MAX).until(|| propose_once(&cluster, &wanted));
+    let outcome = tokio::select! {
+        Some(outcome) = asked => outcome,
         // The engine has stopped, and its successor reads the set from the catalogue.
         () = answer.closed() => return,
+    };
+    let said = match outcome {
+        Outcome::Answer(said) => said,
+        // The engine of a deleted volume stops as if it were fenced, unless it is detached first.
+        Outcome::Deleted => match timeout(DETACH_WAIT, answer.closed()).await {
+            Ok(()) => return,
+            Err(_) => SetAnswer::Fenced { epoch: epoch.next() },
+        },
     };
     tracing::info!(volume = %stripe, %epoch, %generation, wanted = ?wanted.members, ?said, "replica set changed");
     if let SetAnswer::InForce { members, .. } = &said {
@@ -79,7 +87,7 @@ fn record_event(cluster: &Cluster, stripe: StripeId, members: &[ReplicaId]) {
 }
 
 /// Proposes the change once. Returns `None` if the outcome is unknown.
-async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnswer> {
+async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<Outcome> {
     let command = Command::ChangeSet {
         stripe: wanted.stripe,
         epoch: wanted.epoch,
@@ -93,10 +101,10 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
             None
         }
         Err(ProposeError::Rejected(Rejected::EpochMoved { held, .. })) => {
-            Some(SetAnswer::Fenced { epoch: held })
+            Some(Outcome::Answer(SetAnswer::Fenced { epoch: held }))
         }
         Err(ProposeError::Rejected(Rejected::NoVolume(_) | Rejected::Deleting(_))) => {
-            Some(fence_deleted(wanted).await)
+            Some(Outcome::Deleted)
         }
         Err(ProposeError::Rejected(reason)) => {
             tracing::debug!(volume = %wanted.stripe, %reason, "replica set not changed");
@@ -116,12 +124,6 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
     }
 }
 
-/// Stops the engine of a deleted volume as if it were fenced, unless it is detached first.
-async fn fence_deleted(wanted: &ProposedSet) -> SetAnswer {
-    tokio::time::sleep(DETACH_WAIT).await;
-    SetAnswer::Fenced { epoch: wanted.epoch.next() }
-}
-
 /// Whether a duplicate of the rejected proposal could still be accepted.
 fn is_undecided(set: &CurrentSet, wanted: &ProposedSet) -> bool {
     set.epoch == wanted.epoch && set.generation == wanted.generation
@@ -135,7 +137,7 @@ async fn finalize_refusal(
     cluster: &Cluster,
     wanted: &ProposedSet,
     set: CurrentSet,
-) -> Option<SetAnswer> {
+) -> Option<Outcome> {
     let command = Command::ChangeSet {
         stripe: wanted.stripe,
         epoch: wanted.epoch,
@@ -149,9 +151,9 @@ async fn finalize_refusal(
     }
 }
 
-fn answer_from(set: CurrentSet, wanted: &ProposedSet) -> SetAnswer {
-    if set.epoch != wanted.epoch {
-        return SetAnswer::Fenced { epoch: set.epoch };
-    }
-    SetAnswer::InForce { generation: set.generation, members: set.members }
+fn answer_from(set: CurrentSet, wanted: &ProposedSet) -> Outcome {
+    Outcome::Answer(match set.epoch == wanted.epoch {
+        true => SetAnswer::InForce { generation: set.generation, members: set.members },
+        false => SetAnswer::Fenced { epoch: set.epoch },
+    })
 }

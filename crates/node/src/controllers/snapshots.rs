@@ -4,9 +4,10 @@ pub(crate) mod abandon;
 pub(crate) mod create;
 pub(crate) mod intents;
 pub(crate) mod leader;
-mod leftovers;
+pub(crate) mod leftovers;
 pub(crate) mod local;
 pub(crate) mod members;
+mod plan;
 
 use crate::cluster::Cluster;
 use holdfast_meta::{Command, ProposeError, SnapshotChange, Volume};
@@ -40,12 +41,7 @@ async fn engine_nodes(cluster: &Cluster, volumes: &[Volume]) -> Vec<NodeId> {
     };
     let choose = |volume: &Volume| {
         let fitness = |node| hosts.as_ref().map(|it| it.fitness(&catalogue, volume.id, node));
-        // Each volume keeps the order of its own voters, which spreads the engines over the nodes.
-        let voters = volume.voters().map(|it| it.node).filter(|it| running.contains(it));
-        catalogue
-            .engine_node(volume)
-            .or(voters.min_by_key(|it| (fitness(*it), *it != me)))
-            .unwrap_or(me)
+        plan::engine_node(&catalogue, volume, me, &running, fitness)
     };
     volumes.iter().map(choose).collect()
 }

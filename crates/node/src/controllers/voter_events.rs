@@ -1,26 +1,44 @@
 //! Records an event when the voters of the metadata group change.
 
-use crate::cluster::{Cluster, name_of};
+use crate::cluster::{
+    Cluster, name_of,
+    runner::{Controller, Next, Schedule},
+};
 use holdfast_types::NodeId;
 
-/// Runs until it is dropped. Only the leader records the event, so that it appears once.
-pub(crate) async fn run(cluster: Cluster) {
-    let mut status = cluster.meta.watch_status();
-    let mut known: Option<Vec<NodeId>> = None;
-    loop {
-        let now = status.borrow_and_update().clone();
-        if !now.changing && known.as_ref() != Some(&now.voters) {
-            let is_news = known.replace(now.voters.clone()).is_some_and(|known| !known.is_empty());
-            if is_news && now.leader == Some(cluster.me.id) {
-                let names: Vec<String> =
-                    now.voters.iter().map(|id| name_of(&cluster, *id)).collect();
-                cluster
-                    .events
-                    .record(format!("metadata group: the voters are now {}", names.join(", ")));
+/// Every node follows the voters, and only the leader records the event, so that it appears once.
+pub(crate) struct VoterEvents {
+    cluster: Cluster,
+    known: Vec<NodeId>,
+    leads: bool,
+}
+
+impl VoterEvents {
+    pub(crate) fn new(cluster: Cluster) -> Self {
+        Self { cluster, known: Vec::new(), leads: false }
+    }
+}
+
+impl Controller for VoterEvents {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_change(self.cluster.meta.watch_status())
+            .in_either_role(&self.cluster.leadership)
+    }
+
+    fn leadership_changed(&mut self, leads: bool) {
+        self.leads = leads;
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (cluster, now) = (&self.cluster, self.cluster.meta.watch_status().borrow().clone());
+        if !now.changing && self.known != now.voters {
+            let is_news = !std::mem::replace(&mut self.known, now.voters).is_empty();
+            if is_news && self.leads {
+                let names = Vec::from_iter(self.known.iter().map(|id| name_of(cluster, *id)));
+                let names = names.join(", ");
+                cluster.events.record(format!("metadata group: the voters are now {names}"));
             }
         }
-        if status.changed().await.is_err() {
-            return;
-        }
+        Next::Idle
     }
 }

@@ -4,7 +4,13 @@
 //! that, so the measurement spans idle intervals.
 
 use super::sampler::{Reading, micros};
-use crate::{cluster::Cluster, peer::DiskPace};
+use crate::{
+    cluster::{
+        Cluster,
+        runner::{Controller, Next, Schedule},
+    },
+    peer::DiskPace,
+};
 use holdfast_types::DriveId;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -31,19 +37,32 @@ const OPERATION_BYTES: u64 = 64 << 10;
 #[derive(Default)]
 pub(crate) struct DiskPaces(Mutex<BTreeMap<DriveId, PaceMeter>>);
 
+struct PaceReader {
+    paces: Arc<DiskPaces>,
+    cluster: Cluster,
+    earlier: Option<Reading>,
+}
+
+impl Controller for PaceReader {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(INTERVAL).starting_now()
+    }
+
+    async fn pass(&mut self) -> Next {
+        let taken = Reading::take(&self.cluster, Vec::new(), |shard, _| shard.catch_ups());
+        let Ok((reading, catch_ups)) = taken.await else { return Next::Stop };
+        if let Some(earlier) = &self.earlier {
+            self.paces.add(earlier, &reading, !catch_ups.is_empty());
+        }
+        self.earlier = Some(reading);
+        Next::Idle
+    }
+}
+
 impl DiskPaces {
     /// Takes readings until the shards stop.
-    pub(crate) async fn record(self: Arc<Self>, cluster: Cluster) {
-        let mut earlier = None;
-        while let Ok((reading, catch_ups)) =
-            Reading::take(&cluster, Vec::new(), |shard, _| shard.catch_ups()).await
-        {
-            if let Some(earlier) = &earlier {
-                self.add(earlier, &reading, !catch_ups.is_empty());
-            }
-            earlier = Some(reading);
-            tokio::time::sleep(INTERVAL).await;
-        }
+    pub(crate) fn reader(self: Arc<Self>, cluster: Cluster) -> impl Controller {
+        PaceReader { paces: self, cluster, earlier: None }
     }
 
     fn add(&self, earlier: &Reading, now: &Reading, is_rebuilding: bool) {

@@ -1,6 +1,10 @@
 //! Keeps a short history of each disk's used space, and derives its trend.
 
-use crate::{peer::Trend, storage::space};
+use crate::{
+    cluster::runner::{Controller, Next, Schedule},
+    peer::Trend,
+    storage::space,
+};
 use holdfast_engine::runtime::ShardHandle;
 use holdfast_types::DriveId;
 use parking_lot::Mutex;
@@ -31,21 +35,32 @@ struct DiskHistory {
     trend: Option<Trend>,
 }
 
+struct UsageReader {
+    history: Arc<UsageHistory>,
+    shard: ShardHandle,
+    start: Instant,
+}
+
+impl Controller for UsageReader {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(INTERVAL).starting_now()
+    }
+
+    async fn pass(&mut self) -> Next {
+        let Ok(spaces) = space::of_drives(&self.shard).await else { return Next::Stop };
+        let (mut disks, at_s) = (self.history.0.lock(), self.start.elapsed().as_secs());
+        disks.retain(|disk, _| spaces.iter().any(|space| space.disk == *disk));
+        for space in spaces {
+            disks.entry(space.disk).or_default().add(at_s, space.used_bytes);
+        }
+        Next::Idle
+    }
+}
+
 impl UsageHistory {
     /// Takes readings until the shard stops.
-    pub(crate) async fn record(self: Arc<Self>, shard: ShardHandle) {
-        let start = Instant::now();
-        while let Ok(spaces) = space::of_drives(&shard).await {
-            {
-                let mut disks = self.0.lock();
-                disks.retain(|disk, _| spaces.iter().any(|space| space.disk == *disk));
-                for space in spaces {
-                    let history = disks.entry(space.disk).or_default();
-                    history.add(start.elapsed().as_secs(), space.used_bytes);
-                }
-            }
-            tokio::time::sleep(INTERVAL).await;
-        }
+    pub(crate) fn reader(self: Arc<Self>, shard: ShardHandle) -> impl Controller {
+        UsageReader { history: self, shard, start: Instant::now() }
     }
 
     pub(super) fn trend(&self, disk: DriveId) -> Option<Trend> {

@@ -5,6 +5,7 @@
 use super::{BARRIER_MAX, Security, SecurityError, TokenRejection, catch_up, follow};
 use crate::{
     NodeError, SecurityConfig,
+    cluster::runner::{Controller, Next, Retry, Schedule},
     peer::{PeerQuery, QueryError},
 };
 use holdfast_api::AuditEvent;
@@ -12,9 +13,8 @@ use holdfast_io::text;
 use holdfast_link::gate::admission::{AdmissionReply, Applicant};
 use holdfast_meta::{Command, ComputeChange, NodeSpec, ProposeError, SecurityChange};
 use holdfast_trust::{Fingerprint, KeyStore, Right, Token};
-use holdfast_types::{Backoff, NodeId};
+use holdfast_types::NodeId;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
-use tokio::time::sleep;
 
 /// The first delay before all seeds are tried again.
 const RETRY_FIRST: Duration = Duration::from_millis(250);
@@ -46,7 +46,7 @@ pub(crate) async fn join(
     security.change(|key_store| key_store.replace_conflicting_key(me.id)).await?;
     let applicant = applicant(security, token);
     let mut logged = BTreeSet::new();
-    let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+    let mut retry = Retry::backoff(RETRY_FIRST, RETRY_MAX);
     loop {
         let mut causes = Vec::new();
         for seed in addresses(security, seeds) {
@@ -72,7 +72,7 @@ pub(crate) async fn join(
             causes.push(format!("{seed}: {cause}"));
         }
         security.cluster.start.record_obstacle(causes.join("; "));
-        sleep(backoff.next_delay()).await;
+        retry.again().await;
     }
 }
 
@@ -89,27 +89,44 @@ fn applicant(security: &Security, token: Token) -> Applicant {
     }
 }
 
-/// Enrols a compute node again whenever the cluster has forgotten it. Runs until it is dropped.
-pub(crate) async fn rejoin(security: Arc<Security>, config: SecurityConfig, seeds: Vec<String>) {
-    let mut logged = BTreeSet::new();
-    loop {
-        sleep(REJOIN_INTERVAL).await;
+/// Enrols a compute node again whenever the cluster has forgotten it.
+pub(crate) struct Rejoin {
+    security: Arc<Security>,
+    config: SecurityConfig,
+    seeds: Vec<String>,
+    logged: BTreeSet<String>,
+}
+
+impl Rejoin {
+    pub(crate) fn new(security: Arc<Security>, config: SecurityConfig, seeds: Vec<String>) -> Self {
+        Self { security, config, seeds, logged: BTreeSet::new() }
+    }
+}
+
+impl Controller for Rejoin {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(REJOIN_INTERVAL)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let Self { security, config, seeds, logged } = self;
         let meta = &security.cluster.meta;
         // A node that is becoming a storage node still names the last leader that it observed.
         if meta.is_compute() && meta.status().leader.is_some() {
             logged.clear();
-            continue;
+            return Next::Idle;
         }
-        for address in addresses(&security, &seeds) {
+        for address in addresses(security, seeds) {
             // A node whose key is still listed has only lost the leader.
-            if fetch(&security, &address).await.is_ok() {
+            if fetch(security, &address).await.is_ok() {
                 break;
             }
-            let Err(cause) = apply_again(&security, &config, &address).await else { break };
+            let Err(cause) = apply_again(security, config, &address).await else { break };
             if logged.len() < CAUSES_MAX && logged.insert(cause.to_string()) {
                 tracing::warn!(address, %cause, "cannot rejoin the cluster; retrying");
             }
         }
+        Next::Idle
     }
 }
 

@@ -3,17 +3,21 @@
 use super::tasks::Tasks;
 use crate::{
     Config, DataDir,
+    cluster::{ClockReader, PathReports, ProgressRecords, handovers::HandoverTracker},
     context::NodeContext,
     controllers::{
         attachments::{AttachmentHandles, AttachmentSupervisor},
         backups,
+        catalogue_backups::CatalogueBackups,
         data_dir_monitor::DataDirMonitor,
-        dependency_probes,
+        dependency_probes::DependencyProbe,
         disk_monitor::DiskMonitor,
-        earlier_minimum,
+        earlier_minimum::EarlierMinimum,
         reconcile::Reconciler,
         repair::RepairController,
-        scrub, snapshots, trash, voter_events,
+        scrub::Scrubber,
+        snapshots, trash,
+        voter_events::VoterEvents,
     },
     security::expiry,
     storage::catalogue_backups,
@@ -29,7 +33,7 @@ pub(super) fn spawn(
     data: &DataDir,
     registered: watch::Sender<bool>,
 ) {
-    let cluster = || node.cluster.clone();
+    let (cluster, transfers) = (|| node.cluster.clone(), || node.backups.clone());
     let attachments = AttachmentSupervisor::new(AttachmentHandles {
         cluster: cluster(),
         security: node.security.clone(),
@@ -38,55 +42,58 @@ pub(super) fn spawn(
         failures: node.attachments.clone(),
     });
     let (disks, placement) = (node.disks.clone(), node.placement.clone());
-    tasks.spawn_fallible(Box::pin(attachments.run()));
+    tasks.run(attachments);
     tasks.spawn_fallible(Box::pin(Reconciler::new(cluster(), disks, placement, registered).run()));
-    tasks.spawn(scrub::run(cluster(), node.scrubs.clone(), config.timing.scrub));
+    tasks.run(Scrubber::new(cluster(), node.scrubs.clone(), config.timing.scrub));
     let disk_monitor = DiskMonitor {
         cluster: cluster(),
         disks: node.disks.clone(),
         known_disks: node.known_disks.clone(),
     };
-    tasks.spawn(disk_monitor.run(config.store.clone()));
+    tasks.run(disk_monitor.start(config.store.clone()));
     let data_dir_monitor = DataDirMonitor {
         cluster: cluster(),
         security: node.security.clone(),
         added_disks: node.added_disks.clone(),
         known_disks: node.known_disks.clone(),
         fault: node.data_dir_fault.clone(),
+        path: data.path.clone(),
+        identity: data.identity,
     };
-    tasks.spawn(data_dir_monitor.run(data));
-    let tracker = cluster();
-    tasks.spawn(async move { tracker.track_handovers().await });
-    let reporter = cluster();
-    tasks.spawn(async move { reporter.report_paths_to_engines().await });
-    tasks.spawn(dependency_probes::name_servers());
-    tasks.spawn(dependency_probes::directory(Dependency::DataDirectory, data.path.clone()));
-    tasks.spawn(dependency_probes::directory(Dependency::MetadataStore, data.meta()));
-    tasks.spawn(cluster().follow_clocks());
-    tasks.spawn(cluster().follow_progress());
-    tasks.spawn(earlier_minimum::run(cluster()));
-    tasks.run(expiry::ExpiryWarnings::new(cluster()));
-    tasks.spawn(snapshots::abandon::run(cluster()));
-    tasks.spawn(node.diagnostics.usage.clone().record(node.cluster.shard.clone()));
-    tasks.spawn(backups::checks::run(node.backups.clone()));
+    tasks.run(data_dir_monitor);
+    tasks.run(HandoverTracker::new(cluster()));
+    tasks.run(PathReports(cluster()));
+    tasks.run(DependencyProbe::NameServers);
+    tasks.run(DependencyProbe::Directory(Dependency::DataDirectory, data.path.clone()));
+    tasks.run(DependencyProbe::Directory(Dependency::MetadataStore, data.meta()));
+    tasks.run(ClockReader::new(cluster()));
+    tasks.run(ProgressRecords(cluster()));
+    tasks.run(EarlierMinimum(cluster()));
+    tasks.run(snapshots::abandon::Abandoner::new(cluster()));
+    tasks.run(node.diagnostics.usage.clone().reader(node.cluster.shard.clone()));
+    tasks.run(backups::witness::WitnessReports(transfers()));
+    tasks.run(backups::checks::SuspectChecks::new(transfers()));
     // The remaining controllers are for storage nodes: they do the leader's work, or save state for
     // a cluster recovery.
     if config.is_compute {
         return;
     }
-    tasks.spawn(node.diagnostics.paces.clone().record(cluster()));
-    let leadership =
-        crate::cluster::runner::Leadership::follow(&node.cluster.meta, node.cluster.me.id);
-    tasks.run(RepairController::new(cluster(), leadership, node.rules));
-    tasks.spawn(voter_events::run(cluster()));
-    tasks.spawn(snapshots::leader::run(cluster()));
-    tasks.spawn(trash::expiry::run(cluster()));
+    tasks.run(node.diagnostics.paces.clone().reader(cluster()));
+    tasks.run(RepairController::new(cluster(), node.rules));
+    tasks.run(VoterEvents::new(cluster()));
+    tasks.run(expiry::ExpiryWarnings::new(cluster()));
+    tasks.run(snapshots::leader::Scheduler::new(cluster()));
+    tasks.run(snapshots::leftovers::Sweeper::new(cluster()));
+    tasks.run(trash::expiry::Expiry::new(cluster()));
     tasks.spawn(trash::space::run(cluster(), node.rules.fill_limits));
-    tasks.spawn(backups::detached::run(node.backups.clone()));
-    tasks.spawn(backups::relink::run(node.backups.clone()));
-    tasks.spawn(backups::drills::run(node.backups.clone()));
-    tasks.spawn(backups::collector::run(node.backups.clone()));
-    tasks.spawn(backups::settings::run(node.backups.clone()));
-    let backups = catalogue_backups::run(node.cluster.meta.clone(), catalogue_backups::dir(data));
-    tasks.spawn(backups);
+    tasks.run(backups::checks::DailyChecks::new(transfers()));
+    tasks.run(backups::collector::Collector::new(transfers()));
+    tasks.run(backups::detached::FinalStates::new(transfers()));
+    tasks.run(backups::drills::Drills::new(transfers()));
+    tasks.run(backups::listings::Listings::new(transfers()));
+    tasks.run(backups::namesakes::Namesakes::new(transfers()));
+    tasks.run(backups::reachability::Reachability::new(transfers()));
+    tasks.run(backups::relink::Relinker::new(transfers()));
+    tasks.run(backups::settings::SettingsWriter::new(transfers()));
+    tasks.run(CatalogueBackups::new(node.cluster.meta.clone(), catalogue_backups::dir(data)));
 }

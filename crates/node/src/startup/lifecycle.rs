@@ -4,8 +4,9 @@ use crate::{
     Config, DataDir, NodeError, Ready,
     api::ApiService,
     cluster::{
-        Cluster, Stage,
+        Cluster, Stage, StartLog,
         events::{self, EventLog},
+        runner,
     },
     context::{NodeContext, NodeHandles},
     controllers::{
@@ -306,13 +307,11 @@ impl RunningNode {
             shards::allow_layouts(context.cluster.meta.clone(), context.cluster.shard.clone());
         tasks.spawn_until(&stopped, enforce);
         tasks.spawn_until(&stopped, layouts);
-        tasks.spawn_until(&stopped, context.cluster.clone().log_start_obstacles());
+        tasks.spawn_until(&stopped, runner::run(StartLog(context.cluster.clone())));
         // The disks learn their reservations before any peer can write to them.
-        let sent = reserved_space::restore(&context.cluster).await;
-        let sent = sent.map_err(|_| NodeError::shard_gone())?;
-        tasks.spawn_until(&stopped, reserved_space::run(context.cluster.clone(), sent));
-        let events = context.cluster.events.clone();
-        tasks.spawn_until(&stopped, async move { events.run_writer().await });
+        let reserved = reserved_space::restore(&context.cluster).await;
+        tasks.spawn_until(&stopped, runner::run(reserved.map_err(|_| NodeError::shard_gone())?));
+        tasks.spawn_until(&stopped, runner::run(context.cluster.events.clone()));
         tasks.spawn(set_proposals::forward(context.cluster.clone(), proposed));
         let local = |all: &[holdfast_io::net::Listener]| {
             all.iter().map(|listener| listener.local_addr().clone()).collect::<Vec<_>>()
@@ -377,12 +376,12 @@ impl RunningNode {
             let (security, cluster) = (&self.context.security, &self.context.cluster);
             enrol::join(security, token, &config.seeds).await?;
             let rejoin =
-                enrol::rejoin(security.clone(), config.security.clone(), config.seeds.clone());
+                enrol::Rejoin::new(security.clone(), config.security.clone(), config.seeds.clone());
             if config.is_compute {
-                self.reconciling.spawn(rejoin);
+                self.reconciling.run(rejoin);
             } else if cluster.catalogue().is_compute(cluster.me.id) {
                 // A compute node that restarts as a storage node may have been forgotten too.
-                until_joined.spawn(rejoin);
+                until_joined.run(rejoin);
             }
         }
         self.context.cluster.start.enter(Stage::Joining);

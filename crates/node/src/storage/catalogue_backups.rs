@@ -2,17 +2,14 @@
 //! ([`holdfast_meta::CatalogueExport`]). It keeps `catalogue/latest.json` and the last copy of each
 //! recent day.
 
-mod erase;
+pub(crate) mod erase;
 
 use crate::storage::data_dir::DataDir;
 use holdfast_io::crashsafe;
-use holdfast_meta::MetaGroup;
 use std::{
     io,
     path::{Path, PathBuf},
-    time::{Duration, Instant},
 };
-use tokio::time::{sleep, timeout};
 
 /// The name of the backup directory within the data directory.
 pub(crate) const DIR: &str = "catalogue";
@@ -20,17 +17,6 @@ pub(crate) const DIR: &str = "catalogue";
 const LATEST: &str = "latest.json";
 /// The number of daily copies that are kept.
 const DAYS_MAX: usize = 14;
-/// The least time between two daily copies, on the monotonic clock. Each one pushes out the oldest, so a
-/// wall clock that jumps from day to day must not be able to add many.
-const ROTATE_MIN: Duration = Duration::from_secs(12 * 3600);
-/// The delay that batches related changes, such as a new volume and its replicas, into one write.
-const BATCH_DELAY: Duration = Duration::from_secs(1);
-/// The minimum time between two copies.
-const WRITE_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// A larger catalogue is copied less often, so that copies take a constant share of the CPU.
-const WRITE_INTERVAL_PER_VOLUME: Duration = Duration::from_millis(10);
-/// How often the date is checked while the catalogue does not change.
-const POLL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The directory of a node's catalogue backups.
 #[must_use]
@@ -81,7 +67,7 @@ fn daily_backups(dir: &Path) -> io::Result<Vec<PathBuf>> {
 /// Stores `text`, which was written `at` that time (RFC 3339), as the newest copy. With
 /// `may_rotate`, the previous copy is kept as a daily copy if its day is over and has no daily copy
 /// yet. Returns whether a copy was rotated.
-fn store_backup(dir: &Path, at: &str, text: &str, may_rotate: bool) -> io::Result<bool> {
+pub(crate) fn store_backup(dir: &Path, at: &str, text: &str, may_rotate: bool) -> io::Result<bool> {
     crashsafe::create_dir(dir)?;
     let latest = dir.join(LATEST);
     let over = day_of(&latest).filter(|day| may_rotate && !at.starts_with(day));
@@ -122,52 +108,6 @@ fn day_of(copy: &Path) -> Option<String> {
 pub(crate) fn now_text() -> String {
     let now = i64::try_from(crate::clock::now_s()).unwrap_or(i64::MAX);
     jiff::Timestamp::from_second(now).unwrap_or_default().to_string()
-}
-
-/// Writes a copy after each change, and each day, until it is dropped.
-pub(crate) async fn run(meta: MetaGroup, dir: PathBuf) {
-    let mut changes = meta.catalogue();
-    let (mut day, mut failed) = (String::new(), false);
-    let mut rotated: Option<Instant> = None;
-    let mut eraser = erase::KeyEraser::default();
-    let mut next_write = Instant::now();
-    loop {
-        changes.mark_unchanged();
-        let is_erased = eraser.run_pass(&meta, &dir).await;
-        let at = now_text();
-        if Instant::now() < next_write {
-            // The change stays pending. Keys are erased at the usual pace meanwhile.
-            changes.mark_changed();
-        } else if let Some(export) = meta.export(at.clone()) {
-            let volumes = u32::try_from(export.catalogue().volumes().count()).unwrap_or(u32::MAX);
-            next_write = Instant::now() + WRITE_INTERVAL_PER_VOLUME.saturating_mul(volumes);
-            eraser.note(&export);
-            let (dir, text) = (dir.clone(), at.clone());
-            let may_rotate = rotated.is_none_or(|at| at.elapsed() >= ROTATE_MIN);
-            let kept = tokio::task::spawn_blocking(move || {
-                store_backup(&dir, &text, &export.to_text(), may_rotate)
-            });
-            match kept.await {
-                Ok(Ok(has_rotated)) => {
-                    (day, failed) = (at, false);
-                    rotated = has_rotated.then(Instant::now).or(rotated);
-                }
-                Ok(Err(error)) if !failed => {
-                    failed = true;
-                    tracing::warn!(%error, "cannot save a copy of the catalogue; retrying");
-                }
-                _ => {}
-            }
-        }
-        sleep(WRITE_INTERVAL_MIN).await;
-        while is_erased && timeout(POLL_INTERVAL, changes.changed()).await.is_err() {
-            let has_begun = now_text().get(..10) != day.get(..10);
-            if failed || has_begun {
-                break;
-            }
-        }
-        sleep(BATCH_DELAY).await;
-    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// The pauses between attempts, and their limits. No limit interrupts a running attempt.
 ///
-/// Attempts that share state use `while retry.next().await { … }`.
+/// Attempts that share state call [`Self::next`] before each, or [`Self::again`] after each.
 pub(crate) struct Retry {
     backoff: Backoff,
     deadline: Option<Instant>,
@@ -63,6 +63,14 @@ impl Retry {
         pause.is_some()
     }
 
+    /// Like [`Self::next`], for a loop that asks only after an attempt has failed.
+    pub(crate) async fn again(&mut self) -> bool {
+        if !self.has_begun {
+            self.admit(Instant::now());
+        }
+        self.next().await
+    }
+
     /// Like [`Self::next`], but `change` ends the pause.
     pub(crate) async fn next_or(&mut self, change: impl Future<Output = ()>) -> bool {
         tokio::select! {
@@ -91,10 +99,9 @@ impl Retry {
         is_transient: impl Fn(&E) -> bool,
         mut attempt: impl FnMut() -> F,
     ) -> Result<T, E> {
-        self.next().await;
         loop {
             let result = attempt().await;
-            if !result.as_ref().is_err_and(&is_transient) || !self.next().await {
+            if !result.as_ref().is_err_and(&is_transient) || !self.again().await {
                 return result;
             }
         }

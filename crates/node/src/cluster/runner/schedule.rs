@@ -7,7 +7,10 @@ use futures_util::{
     stream::{self, BoxStream, SelectAll},
 };
 use holdfast_types::Backoff;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 use tokio::sync::{Notify, watch};
 
 /// When a controller's passes run. All times count from the end of the previous pass.
@@ -21,7 +24,7 @@ pub(crate) struct Schedule {
 #[derive(Default)]
 pub(super) struct Timing {
     pub(super) period: Option<Duration>,
-    pub(super) first_after: Duration,
+    pub(super) first_after: Option<Duration>,
     pub(super) batch: Duration,
     pub(super) backoff: Option<Backoff>,
     pub(super) backoff_max: Duration,
@@ -55,6 +58,11 @@ pub(crate) enum Next {
 impl Next {
     /// The pass has succeeded, and more work is waiting.
     pub(crate) const NOW: Self = Self::After(Duration::ZERO);
+
+    /// More work is due at `time`, or sooner after a wake-up.
+    pub(crate) fn by(time: Instant) -> Self {
+        Self::Within(time.saturating_duration_since(Instant::now()))
+    }
 }
 
 impl From<NodeError> for Next {
@@ -64,15 +72,23 @@ impl From<NodeError> for Next {
 }
 
 impl Schedule {
+    fn with(timing: Timing) -> Self {
+        Self { timing, wakes: SelectAll::new(), leadership: None }
+    }
+
     /// Runs one pass at once, and further ones when a pass asks for them.
     pub(crate) fn at_once() -> Self {
-        Self { timing: Timing::default(), wakes: SelectAll::new(), leadership: None }
+        Self::with(Timing::default()).starting_now()
     }
 
     /// Runs a pass after each `period`, and the first one too.
     pub(crate) fn every(period: Duration) -> Self {
-        let timing = Timing { period: Some(period), first_after: period, ..Timing::default() };
-        Self { timing, ..Self::at_once() }
+        Self::with(Timing { period: Some(period), first_after: Some(period), ..Timing::default() })
+    }
+
+    /// Runs a pass only after each `signal`.
+    pub(crate) fn on_signal(signal: &Arc<Notify>) -> Self {
+        Self::with(Timing::default()).or_on_signal(signal)
     }
 
     /// Runs one pass at once, and one after each change of `value`.
@@ -82,7 +98,7 @@ impl Schedule {
 
     /// Runs the first pass without waiting for the period.
     pub(crate) fn starting_now(mut self) -> Self {
-        self.timing.first_after = Duration::ZERO;
+        self.timing.first_after = Some(Duration::ZERO);
         self
     }
 

@@ -26,7 +26,7 @@ pub(super) struct Timetable {
 
 impl Timetable {
     pub(super) fn new(timing: Timing, now: Instant) -> Self {
-        Self { due: Some(now + timing.first_after), timing, leads: false, deaf_until: now }
+        Self { due: timing.first_after.map(|it| now + it), timing, leads: false, deaf_until: now }
     }
 
     pub(super) fn step(&self, now: Instant) -> Step {
@@ -101,7 +101,7 @@ mod tests {
 
     fn every_10_s() -> Timing {
         let backoff = Some(Backoff::without_jitter(s(1), s(4)));
-        let (period, first_after, backoff_max) = (Some(s(10)), s(10), s(4));
+        let (period, first_after, backoff_max) = (Some(s(10)), Some(s(10)), s(4));
         Timing { period, first_after, backoff, backoff_max, ..Timing::default() }
     }
 

@@ -1,22 +1,17 @@
 //! Obtains the right to start an engine.
 
-use super::{AttachFailure, AttachmentTask, RETRY_FIRST};
+use super::{AttachFailure, AttachmentTask, RETRY_FIRST, plan::last_skipped_epoch};
 use crate::cluster::Cluster;
 use holdfast_engine::core::StopReason;
 use holdfast_meta::{
-    Catalogue, Command, CommandOutcome, Doubt, FeatureLevel, ProgressChange, ProposeError,
-    Rejected, Volume,
+    Catalogue, Command, CommandOutcome, Doubt, ProgressChange, ProposeError, Rejected, Volume,
 };
 use holdfast_types::{Epoch, VolumeId};
 use std::{
     hash::{BuildHasher as _, RandomState},
     sync::Arc,
 };
-use tokio::sync::watch;
-
-/// The most epochs that are skipped at random. Two histories then choose the same one about once in
-/// this many rollbacks.
-const SKIPPED_MAX: u64 = 1 << 16;
+use tokio::{sync::watch, time::timeout};
 
 /// Returns once `volume recover` has ended `epoch` to choose between two histories, or once a volume in
 /// the trash has ended the epoch of its maintenance engine to give up a replica.
@@ -61,8 +56,6 @@ impl AttachmentTask {
         }
     }
 
-    /// Keeps the next epoch apart from those that a rolled-back metadata group has forgotten. Logs with
-    /// different records could not be told apart if they had the same epochs (ADR 0102).
     async fn skip_epochs(&self, volume: &Volume) -> Result<(), AttachFailure> {
         let cluster = &self.cluster;
         let catalogue = cluster.catalogue();
@@ -73,16 +66,10 @@ impl AttachmentTask {
             let peers = cluster.shard.status_of(Vec::new()).await?.peers;
             unheard.retain(|node| !peers.iter().any(|peer| peer.node == *node && peer.alive));
         }
-        let mut last = self.promised.max(volume.epoch);
-        // A pending snapshot names the next epoch.
-        let has_clients = volume.attached.is_some() && !catalogue.has_snapshot_work(volume);
-        let gives_up_head = volume.keeps_only_snapshots()
-            && volume.revert.is_some()
-            && !catalogue.awaits_next_engine(volume);
-        if !unheard.is_empty() && (has_clients || gives_up_head) {
-            last = Epoch::new(last.get() + RandomState::new().hash_one(volume.id) % SKIPPED_MAX);
-        }
-        if last > volume.epoch && catalogue.feature_level() >= FeatureLevel::V8 {
+        let (has_unheard, random) = (!unheard.is_empty(), RandomState::new().hash_one(volume.id));
+        if let Some(last) =
+            last_skipped_epoch(&catalogue, volume, self.promised, has_unheard, random)
+        {
             let skip = ProgressChange::SkipEpochs { volume: volume.id, node: cluster.me.id, last };
             cluster.propose(Command::Progress(skip)).await?;
         }
@@ -120,7 +107,7 @@ impl AttachmentTask {
                     Rejected::NotAttached(_) | Rejected::Deleting(_) | Rejected::NoVolume(_),
                 )) => {
                     // The local catalogue lags. This task is notified when it catches up.
-                    tokio::time::sleep(RETRY_FIRST).await;
+                    let _ = timeout(RETRY_FIRST, self.desired.changed()).await;
                     return Ok(None);
                 }
                 Err(error) => return Err(error.into()),

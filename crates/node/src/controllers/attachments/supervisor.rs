@@ -3,7 +3,11 @@
 use super::{AttachmentTask, peers::LeasePeers};
 use crate::{
     NodeError,
-    cluster::{Cluster, work::Work},
+    cluster::{
+        Cluster,
+        runner::{self, Controller, Jobs, Next, Schedule},
+        work::Work,
+    },
     controllers::{
         backups::Backups,
         changes::{ChangeTracker, Pass},
@@ -19,7 +23,7 @@ use std::{
     sync::Arc,
     time::Instant,
 };
-use tokio::{sync::watch, task::JoinSet};
+use tokio::sync::watch;
 
 /// The handles that serving a volume needs. Cloned handles share the same state.
 #[derive(Clone)]
@@ -38,13 +42,58 @@ pub(crate) struct AttachmentSupervisor {
     peers: Option<Vec<(NodeId, String)>>,
     lease_peers: LeasePeers,
     volumes: BTreeMap<VolumeId, TaskInputs>,
-    tasks: JoinSet<VolumeId>,
+    tasks: Jobs<VolumeId>,
+    tracker: ChangeTracker,
+    /// When the next full pass is due.
+    resync: Instant,
 }
 
 struct TaskInputs {
     desired: watch::Sender<Option<DesiredAttachment>>,
     /// Signals that the volume's reservations, paths or snapshots may have changed.
     touched: watch::Sender<()>,
+}
+
+impl Controller for AttachmentSupervisor {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_change(self.handles.cluster.meta.catalogue()).or_on_signal(self.tasks.ended())
+    }
+
+    async fn pass(&mut self) -> Next {
+        let cluster = self.handles.cluster.clone();
+        let (catalogue, now) = (cluster.catalogue(), Instant::now());
+        let pass = self.tracker.next(&catalogue, now);
+        let mut has_new_peers = matches!(pass, Pass::Full);
+        let mut volumes = match pass {
+            Pass::Full => {
+                let here = catalogue.volumes_on(cluster.me.id).map(|volume| volume.id);
+                let known = self.volumes.keys().copied().chain(self.lease_peers.volumes());
+                let all: BTreeSet<_> = here.chain(known).collect();
+                self.resync = self.tracker.resynced(all.len(), now);
+                cluster.work.add(Work::Resync, all.len());
+                all
+            }
+            Pass::Changed(changed) => {
+                cluster.work.add(Work::Attach, changed.len());
+                changed
+            }
+        };
+        // The volume of a task that has ended may have been attached again meanwhile. The next full pass
+        // restarts a task that has panicked.
+        volumes.extend(self.tasks.collect().into_iter().map(|(volume, ())| volume));
+        for &volume in &volumes {
+            let is_served = self.tasks.contains(&volume);
+            has_new_peers |= self.lease_peers.follow(&catalogue, cluster.me.id, volume, is_served);
+        }
+        // Engines need the addresses of their replicas' nodes before they start.
+        if has_new_peers && let Err(error) = self.update_peers(&catalogue).await {
+            return error.into();
+        }
+        for volume in volumes {
+            self.follow(&catalogue, volume);
+        }
+        Next::by(self.resync)
+    }
 }
 
 impl AttachmentSupervisor {
@@ -54,56 +103,9 @@ impl AttachmentSupervisor {
             peers: None,
             lease_peers: LeasePeers::default(),
             volumes: BTreeMap::new(),
-            tasks: JoinSet::new(),
-        }
-    }
-
-    /// Runs until it is dropped.
-    ///
-    /// # Errors
-    /// The shard has stopped.
-    pub(crate) async fn run(mut self) -> Result<(), NodeError> {
-        let cluster = self.handles.cluster.clone();
-        let mut catalogues = cluster.meta.catalogue();
-        let (mut tracker, mut resync, mut ended) = (ChangeTracker::default(), Instant::now(), None);
-        loop {
-            let (catalogue, now) = (catalogues.borrow_and_update().clone(), Instant::now());
-            let pass = tracker.next(&catalogue, now);
-            let mut has_new_peers = matches!(pass, Pass::Full);
-            let mut volumes = match pass {
-                Pass::Full => {
-                    let here = catalogue.volumes_on(cluster.me.id).map(|volume| volume.id);
-                    let known = self.volumes.keys().copied().chain(self.lease_peers.volumes());
-                    let all: BTreeSet<_> = here.chain(known).collect();
-                    resync = tracker.resynced(all.len(), now);
-                    cluster.work.add(Work::Resync, all.len());
-                    all
-                }
-                Pass::Changed(changed) => {
-                    cluster.work.add(Work::Attach, changed.len());
-                    changed
-                }
-            };
-            // The volume of a task that has ended may have been attached again meanwhile.
-            volumes.extend(ended.take());
-            for &volume in &volumes {
-                let is_served = self.volumes.get(&volume).is_some_and(|it| !it.desired.is_closed());
-                has_new_peers |=
-                    self.lease_peers.follow(&catalogue, cluster.me.id, volume, is_served);
-            }
-            // Engines need the addresses of their replicas' nodes before they start.
-            if has_new_peers {
-                self.update_peers(&catalogue).await?;
-            }
-            for volume in volumes {
-                self.follow(&catalogue, volume);
-            }
-            tokio::select! {
-                changed = catalogues.changed() => if changed.is_err() { return Ok(()) },
-                // The next full pass restarts a task that has panicked.
-                Some(task) = self.tasks.join_next() => ended = task.ok(),
-                () = tokio::time::sleep_until(resync.into()) => {}
-            }
+            tasks: Jobs::default(),
+            tracker: ChangeTracker::default(),
+            resync: Instant::now(),
         }
     }
 
@@ -122,7 +124,7 @@ impl AttachmentSupervisor {
         let me = self.handles.cluster.me.id;
         let wanted =
             catalogue.volume(volume).and_then(|it| DesiredAttachment::of(it, catalogue, me));
-        if let Some(task) = self.volumes.get(&volume).filter(|task| !task.desired.is_closed()) {
+        if let Some(task) = self.volumes.get(&volume).filter(|_| self.tasks.contains(&volume)) {
             task.desired
                 .send_if_modified(|current| std::mem::replace(current, wanted.clone()) != wanted);
             task.touched.send_replace(());
@@ -146,10 +148,7 @@ impl AttachmentSupervisor {
                 has_findings: false,
                 promised: Epoch::ZERO,
             };
-            self.tasks.spawn(async move {
-                task.run().await;
-                volume
-            });
+            self.tasks.start(volume, async { _ = runner::run(task).await });
             self.volumes.insert(volume, inputs);
         } else {
             self.volumes.remove(&volume);

@@ -3,14 +3,21 @@
 
 use super::{
     Backups, protect,
-    witness::{self, Key, writer_of},
+    witness::{Key, writer_of},
 };
-use crate::clock::now_ms;
-use holdfast_backup::{Check, Checked, READ_PERIOD_CHECKS, Reading, Result, Timeline, check};
-use holdfast_meta::{BackupChange, BackupCheck, FeatureLevel, TargetName};
+use crate::{
+    clock::now_ms,
+    cluster::runner::{Controller, Next, Schedule},
+};
+use holdfast_backup::{
+    Check, Checked, Owner, READ_PERIOD_CHECKS, Reading, Result, Timeline, check,
+};
+use holdfast_meta::{BackupChange, BackupCheck, Catalogue, FeatureLevel, TargetName, Volume};
 use holdfast_types::VolumeId;
-use std::{collections::BTreeMap, time::Duration};
-use tokio::time::{Instant, sleep};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
 
 /// How often the leader looks for checks that are due, and a node forgets the objects that it
 /// suspected of damage.
@@ -26,65 +33,92 @@ const DAILY_OBJECTS: u64 = 4096;
 /// The maximum number of damaged backups that a summary names.
 const BACKUPS_NAMED_MAX: usize = 5;
 
-/// Runs until it is dropped.
-pub(crate) async fn run(backups: Backups) {
-    tokio::join!(
-        witness::run(&backups),
-        check_wanted(&backups),
-        check_due(&backups),
-        super::listings::run(&backups),
-        super::namesakes::run(&backups),
-        super::reachability::run(&backups)
-    );
+/// Checks the stored volumes in which this node's readers have met damage.
+pub(crate) struct SuspectChecks {
+    backups: Backups,
+    forgotten: Instant,
 }
 
-async fn check_wanted(backups: &Backups) {
-    loop {
-        sleep(SUSPECTS_INTERVAL).await;
-        let catalogue = backups.cluster.catalogue();
+impl SuspectChecks {
+    pub(crate) fn new(backups: Backups) -> Self {
+        Self { backups, forgotten: Instant::now() }
+    }
+}
+
+impl Controller for SuspectChecks {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(SUSPECTS_INTERVAL)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (observations, catalogue) =
+            (&self.backups.targets.observations, self.backups.cluster.catalogue());
+        if self.forgotten.elapsed() >= TICK {
+            observations.suspected.lock().clear();
+            self.forgotten = Instant::now();
+        }
         // Defer the check during an upload, unless an object is suspected of damage. Otherwise each
         // of the upload's checkpoints could trigger another check.
         let is_uploading = |(target, id): &Key| {
             writer_of(&catalogue, target, *id)
                 .is_some_and(|it| !catalogue.backup_jobs(it.id, target).is_empty())
         };
-        let wanted: Vec<_> = backups
-            .targets
-            .observations
+        let wanted: Vec<_> = observations
             .wanted
             .lock()
             .extract_if(.., |key, suspects| !suspects.is_empty() || !is_uploading(key))
             .collect();
         for ((target, id), suspects) in wanted {
-            backups.check_or_log(&target, id, Check { suspects, ..Check::default() }).await;
+            self.backups.check_or_log(&target, id, Check { suspects, ..Check::default() }).await;
+        }
+        Next::Idle
+    }
+}
+
+/// On the leader, runs the checks that are due, one in each pass.
+pub(crate) struct DailyChecks {
+    backups: Backups,
+    /// The rest of the round: what each check reads, and the pause before it may be repeated.
+    round: VecDeque<(Key, Reading, Duration)>,
+    not_before: BTreeMap<Key, Instant>,
+}
+
+impl DailyChecks {
+    pub(crate) fn new(backups: Backups) -> Self {
+        Self { backups, round: VecDeque::new(), not_before: BTreeMap::new() }
+    }
+
+    fn plan_round(&mut self, catalogue: &Catalogue, now: Instant, now_ms: u64) {
+        self.not_before.retain(|_, at| *at > now);
+        for volume in catalogue.volumes_with_backups().filter(|it| !it.is_standby()) {
+            for target in volume.backups.targets.keys() {
+                let (key, record) =
+                    ((target.clone(), volume.repository(target)), volume.backup_check(target));
+                let reading = due(record, now_ms).filter(|_| !self.not_before.contains_key(&key));
+                let pause = Duration::from_millis(record.map_or(DAY_MS, |_| REPEAT_MS));
+                self.round.extend(reading.map(|reading| (key, reading, pause)));
+            }
         }
     }
 }
 
-async fn check_due(backups: &Backups) {
-    let (cluster, mut not_before) = (&backups.cluster, BTreeMap::<Key, Instant>::new());
-    loop {
-        sleep(TICK).await;
-        backups.targets.observations.suspected.lock().clear();
-        not_before.retain(|_, at| *at > Instant::now());
-        let catalogue = cluster.catalogue();
-        let volumes: Vec<_> =
-            catalogue.volumes_with_backups().filter(|it| !it.is_standby()).collect();
-        for volume in volumes {
-            for target in volume.backups.targets.keys() {
-                let key = (target.clone(), volume.repository(target));
-                if cluster.meta.status().leader != Some(cluster.me.id)
-                    || not_before.contains_key(&key)
-                {
-                    continue;
-                }
-                let record = volume.backup_check(target);
-                let Some(reading) = due(record, now_ms()) else { continue };
-                backups.check_or_log(target, key.1, Check { reading, ..Check::default() }).await;
-                let pause = Duration::from_millis(record.map_or(DAY_MS, |_| REPEAT_MS));
-                not_before.insert(key, Instant::now() + pause);
-            }
+impl Controller for DailyChecks {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(TICK).on_leader(&self.backups.cluster.leadership)
+    }
+
+    fn leadership_changed(&mut self, _: bool) {
+        self.round.clear();
+    }
+
+    async fn pass(&mut self) -> Next {
+        if self.round.is_empty() {
+            self.plan_round(&self.backups.cluster.catalogue(), Instant::now(), now_ms());
         }
+        let Some((key, reading, pause)) = self.round.pop_front() else { return Next::Idle };
+        self.backups.check_or_log(&key.0, key.1, Check { reading, ..Check::default() }).await;
+        self.not_before.insert(key, Instant::now() + pause);
+        if self.round.is_empty() { Next::Idle } else { Next::NOW }
     }
 }
 
@@ -125,48 +159,20 @@ impl Backups {
             ..wanted
         };
         let checked = Box::pin(check(&repository, &wanted)).await?;
-        let (timeline, catalogue, events) =
-            (&checked.timeline, self.cluster.catalogue(), &self.cluster.events);
-        let damage = summary(timeline);
+        let (catalogue, events) = (self.cluster.catalogue(), &self.cluster.events);
         let Some(volume) = writer_of(&catalogue, target, id) else {
-            damage.iter().for_each(|it| {
-                events.record(format!("backup target {target}: volume {id} is damaged: {it}"))
-            });
+            if let Some(it) = summary(&checked.timeline) {
+                events.record(format!("backup target {target}: volume {id} is damaged: {it}"));
+            }
             return Ok(checked);
         };
-        let is_new = damage.as_ref() != volume.backup_damage(target);
-        if is_new {
-            let state = damage
-                .as_ref()
-                .map_or("no longer damaged".to_owned(), |it| format!("damaged: {it}"));
-            events.record(format!("volume {}: its backups in {target} are {state}", volume.name));
-        }
-        // The shipper decides whether a base is really needed, and clears the request otherwise.
-        if protect::wanted(volume) == Some(target)
-            && timeline.root.check_owner(self.owner(volume.id)).is_ok()
-            && (is_new || wanted.accept_loss || !timeline.is_last_run_restorable())
-        {
-            let request = BackupChange::SetNeedsBase {
-                volume: volume.id,
-                epoch: volume.epoch,
-                needs_base: true,
-            };
+        let Verdict { event, needs_base, report } =
+            judge((volume, self.owner(volume.id)), target, &wanted, &checked, now_ms());
+        event.into_iter().for_each(|it| events.record(it));
+        if needs_base {
+            let (volume, epoch) = (volume.id, volume.epoch);
             // If this fails, the shipper finds the damage when it next reads the root.
-            let _ = self.propose(request).await;
-        }
-        let checked_ms = now_ms();
-        let mut report = BackupCheck {
-            repository: id,
-            root: checked.root,
-            damage: (checked.root, damage),
-            checked_ms,
-            ..BackupCheck::default()
-        };
-        if wanted.reading != Reading::Suspects {
-            let is_in_sequence =
-                wanted.reading == Reading::All || volume.backup_check(target).is_some();
-            report.daily = (checked_ms, if is_in_sequence { checked.cursor } else { 0 });
-            report.read_ms = if is_in_sequence && checked.cursor == 0 { checked_ms } else { 0 };
+            let _ = self.propose(BackupChange::SetNeedsBase { volume, epoch, needs_base }).await;
         }
         self.note_check(volume.id, target, report).await;
         self.record_listing(target, id).await;
@@ -205,6 +211,46 @@ impl Backups {
             tracing::debug!(%volume, %error, "cannot record the state of a stored volume");
         }
     }
+}
+
+/// What a check means for the volume that writes to the stored volume.
+struct Verdict {
+    event: Option<String>,
+    /// The shipper decides whether a base is really needed, and clears the request otherwise.
+    needs_base: bool,
+    report: BackupCheck,
+}
+
+fn judge(
+    (volume, owner): (&Volume, Owner),
+    target: &TargetName,
+    wanted: &Check,
+    checked: &Checked,
+    checked_ms: u64,
+) -> Verdict {
+    let (timeline, damage) = (&checked.timeline, summary(&checked.timeline));
+    let is_new = damage.as_ref() != volume.backup_damage(target);
+    let state =
+        damage.as_ref().map_or("no longer damaged".to_owned(), |it| format!("damaged: {it}"));
+    let event =
+        is_new.then(|| format!("volume {}: its backups in {target} are {state}", volume.name));
+    let needs_base = protect::wanted(volume) == Some(target)
+        && timeline.root.check_owner(owner).is_ok()
+        && (is_new || wanted.accept_loss || !timeline.is_last_run_restorable());
+    let mut report = BackupCheck {
+        repository: volume.repository(target),
+        root: checked.root,
+        damage: (checked.root, damage),
+        checked_ms,
+        ..BackupCheck::default()
+    };
+    if wanted.reading != Reading::Suspects {
+        let is_in_sequence =
+            wanted.reading == Reading::All || volume.backup_check(target).is_some();
+        report.daily = (checked_ms, if is_in_sequence { checked.cursor } else { 0 });
+        report.read_ms = if is_in_sequence && checked.cursor == 0 { checked_ms } else { 0 };
+    }
+    Verdict { event, needs_base, report }
 }
 
 /// Summarises the damage, with the first cause and its remedy.

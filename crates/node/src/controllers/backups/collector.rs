@@ -1,43 +1,58 @@
 //! Collects the garbage of targets: on request, and daily on the metadata leader.
 
 use super::{Backups, checks::sample_of_day, stored_settings, witness::writer_of};
-use crate::clock::now_ms;
+use crate::{
+    clock::now_ms,
+    cluster::runner::{Controller, Next, Schedule},
+};
 use holdfast_api::types::GarbageCollected;
-use holdfast_backup::{Check, Collection, Error, Repository, Result, collect};
-use holdfast_meta::TargetName;
+use holdfast_backup::{Check, Collection, Error, Repository, Result, Root, collect};
+use holdfast_meta::{Catalogue, TargetName, Volume};
 use holdfast_types::VolumeId;
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use std::time::{Duration, Instant};
 
-/// How often a node checks whether it is the leader and a collection is due.
+/// How often the leader checks whether a collection is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// The time between collections. Each reads the index of every backup of a volume that has garbage.
 const INTERVAL: Duration = Duration::from_secs(86_400);
 
-/// Runs until it is dropped.
-pub(crate) async fn run(backups: Backups) {
-    let (cluster, mut last) = (&backups.cluster, None::<Instant>);
-    loop {
-        sleep(CHECK_INTERVAL).await;
-        let leads = cluster.meta.status().leader == Some(cluster.me.id);
-        if !leads || last.is_some_and(|last| last.elapsed() < INTERVAL) {
-            continue;
+/// On the leader, collects the garbage of all writable targets.
+pub(crate) struct Collector {
+    backups: Backups,
+    last: Option<Instant>,
+}
+
+impl Collector {
+    pub(crate) fn new(backups: Backups) -> Self {
+        Self { backups, last: None }
+    }
+}
+
+impl Controller for Collector {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(CHECK_INTERVAL).on_leader(&self.backups.cluster.leadership)
+    }
+
+    async fn pass(&mut self) -> Next {
+        if self.last.is_some_and(|last| last.elapsed() < INTERVAL) {
+            return Next::Idle;
         }
-        last = Some(Instant::now());
+        self.last = Some(Instant::now());
         let targets: Vec<_> = {
-            let catalogue = cluster.catalogue();
+            let catalogue = self.backups.cluster.catalogue();
             let writable = catalogue.backup_targets().filter(|(_, target)| !target.read_only);
             writable.map(|(name, target)| (name.clone(), target.grace_s)).collect()
         };
         for (name, grace_s) in targets {
-            let collected = collect_target(&backups, &name, grace_s, false).await;
+            let collected = collect_target(&self.backups, &name, grace_s, false).await;
             let problems = collected.map_or_else(|error| vec![error.to_string()], |it| it.problems);
             if let Some(first) = problems.first() {
-                cluster.events.record(format!(
+                self.backups.cluster.events.record(format!(
                     "backup target {name}: garbage collection is incomplete: {first}"
                 ));
             }
         }
+        Next::Idle
     }
 }
 
@@ -118,17 +133,39 @@ async fn collection(
     grace_s: u64,
     all: bool,
 ) -> Result<Option<Collection>> {
-    let Some(owner) = repository.root().await?.owner else {
-        return Ok(Some(Collection {
-            grace_ms: grace_s.saturating_mul(1000),
-            protected: true,
-            force: false,
-        }));
-    };
-    let (catalogue, is_ours) = (backups.cluster.catalogue(), owner == backups.owner(owner.volume));
-    let reads = |volume: &&holdfast_meta::Volume| {
-        volume.unfinished_restore().is_some_and(|it| it.repository == repository.id())
-    };
+    let root = repository.root().await?;
+    let is_ours = root.owner.is_some_and(|it| it == backups.owner(it.volume));
+    let protected =
+        match plan(&backups.cluster.catalogue(), (name, repository.id()), &root, is_ours, all)? {
+            Plan::Skip => return Ok(None),
+            Plan::KeepLog => true,
+            Plan::ExpireLogUnlessProtected(volume) => {
+                super::retention::may_be_protected(backups, repository, volume).await?
+                    || is_protected_by_a_copy(backups, repository, volume).await?
+            }
+        };
+    let force = all && root.owner.is_some();
+    Ok(Some(Collection { grace_ms: grace_s.saturating_mul(1000), protected, force }))
+}
+
+/// How a stored volume is collected.
+enum Plan {
+    Skip,
+    KeepLog,
+    /// The catalogue knows of no protection, but the target may.
+    ExpireLogUnlessProtected(VolumeId),
+}
+
+fn plan(
+    catalogue: &Catalogue,
+    (name, id): (&TargetName, VolumeId),
+    root: &Root,
+    is_ours: bool,
+    all: bool,
+) -> Result<Plan> {
+    let Some(owner) = root.owner else { return Ok(Plan::KeepLog) };
+    let reads =
+        |volume: &&Volume| volume.unfinished_restore().is_some_and(|it| it.repository == id);
     if let Some(volume) = catalogue.volumes_with_backups().chain(catalogue.trash()).find(reads) {
         return Err(Error::Volume(format!(
             "it is skipped while volume {} is restored from it",
@@ -136,12 +173,12 @@ async fn collection(
         )));
     }
     let protection = catalogue.volume(owner.volume).and_then(|it| it.backups.protection.as_ref());
-    // Treat other clusters' volumes as protected, because only the owner knows when that ends.
-    let protected = !is_ours
-        || protection.is_some_and(|it| it.target == *name)
-        || super::retention::may_be_protected(backups, repository, owner.volume).await?
-        || is_protected_by_a_copy(backups, repository, owner.volume).await?;
-    let collection = Collection { grace_ms: grace_s.saturating_mul(1000), protected, force: all };
-    // Collect a purged volume regardless of its owner, because that cluster may no longer exist.
-    Ok((all || is_ours || repository.root().await?.is_empty()).then_some(collection))
+    Ok(match is_ours {
+        // A purged volume is collected regardless of its owner, because that cluster may no longer exist.
+        false if !all && !root.is_empty() => Plan::Skip,
+        // Only the owner knows when a protection ends.
+        false => Plan::KeepLog,
+        true if protection.is_some_and(|it| it.target == *name) => Plan::KeepLog,
+        true => Plan::ExpireLogUnlessProtected(owner.volume),
+    })
 }

@@ -2,6 +2,7 @@
 
 use super::{Backups, Engine, host::NodeHost};
 use crate::{
+    cluster::runner::Retry,
     controllers::snapshots::members::snapshot_view_of,
     peer::{PeerQuery, PeerResponse, ViewRead},
 };
@@ -9,12 +10,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use holdfast_backup::{Blocks, Error, Result, VolumeImage};
 use holdfast_meta::{BackupChange, Snapshot, Volume};
-use holdfast_types::{Backoff, NodeId, SnapshotId, VolumeId};
+use holdfast_types::{NodeId, SnapshotId, VolumeId};
 use std::{fmt::Display, future::ready, ops::Range, sync::Arc, time::Duration};
-use tokio::{
-    sync::Mutex,
-    time::{Instant, sleep},
-};
+use tokio::sync::Mutex;
 
 /// The timeout of one read.
 const READ_MAX: Duration = Duration::from_secs(20);
@@ -122,12 +120,12 @@ impl ViewReader {
     }
 
     async fn ask(&self, read: ViewRead) -> Result<PeerResponse> {
-        let (began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_MAX));
+        let mut retry = Retry::backoff(RETRY_FIRST, RETRY_MAX).within(START_MAX);
         loop {
             let (view, node) = self.open().await?;
             let query = PeerQuery::ReadView { view, read: read.clone() };
             match self.backups.cluster.query(node, query, READ_MAX).await {
-                Err(_) if began.elapsed() < START_MAX => sleep(backoff.next_delay()).await,
+                Err(_) if retry.again().await => {}
                 answer => return answer.map_err(unreadable),
             }
         }

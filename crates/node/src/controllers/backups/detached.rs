@@ -4,8 +4,9 @@
 //! revert or a buffer overflow requires a new base backup.
 
 use super::Backups;
+use crate::cluster::runner::{Controller, Next, Schedule};
 use holdfast_backup::{Result, Timeline};
-use holdfast_meta::{BackupChange, TargetName, Volume};
+use holdfast_meta::{BackupChange, Catalogue, TargetName, Volume};
 use holdfast_types::{Epoch, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,34 +23,52 @@ pub(crate) fn is_shipped(volume: &Volume, timeline: &Timeline) -> bool {
         && timeline.is_last_run_restorable()
 }
 
-/// On the leader, checks each epoch of such a volume once. Runs until it is dropped.
-pub(crate) async fn run(backups: Backups) {
-    let cluster = &backups.cluster;
-    // The volumes of the last round, and whether each is checked.
-    let mut seen = BTreeMap::<(VolumeId, Epoch), bool>::new();
-    loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        let (before, catalogue) = (std::mem::take(&mut seen), cluster.catalogue());
-        if cluster.meta.status().leader != Some(cluster.me.id) {
-            continue;
-        }
+/// The protected volumes without an engine, each with the target that should have its final state.
+fn idle_volumes(catalogue: &Catalogue) -> Vec<(&Volume, &TargetName)> {
+    let is_idle = |it: &&Volume| catalogue.engine_node(it).is_none() && !it.has_backup_work();
+    let idle = catalogue.volumes_with_backups().filter(is_idle);
+    let protected = idle.filter_map(|it| Some((it, super::protect::wanted(it)?)));
+    protected.filter(|(_, target)| catalogue.writable_target(target).is_ok()).collect()
+}
+
+/// On the leader, checks each epoch of such a volume once.
+pub(crate) struct FinalStates {
+    backups: Backups,
+    /// The volumes of the last pass, and whether each is checked.
+    seen: BTreeMap<(VolumeId, Epoch), bool>,
+}
+
+impl FinalStates {
+    pub(crate) fn new(backups: Backups) -> Self {
+        Self { backups, seen: BTreeMap::new() }
+    }
+}
+
+impl Controller for FinalStates {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(CHECK_INTERVAL).on_leader(&self.backups.cluster.leadership)
+    }
+
+    fn leadership_changed(&mut self, _: bool) {
+        self.seen.clear();
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (before, catalogue) =
+            (std::mem::take(&mut self.seen), self.backups.cluster.catalogue());
         let mut unreachable = BTreeSet::new();
-        for volume in catalogue.volumes_with_backups() {
-            let is_idle = catalogue.engine_node(volume).is_none() && !volume.has_backup_work();
-            let target = super::protect::wanted(volume).filter(|_| is_idle);
-            let Some(target) = target.filter(|it| catalogue.writable_target(it).is_ok()) else {
-                continue;
-            };
+        for (volume, target) in idle_volumes(&catalogue) {
             let key = (volume.id, volume.epoch);
             let mut is_checked = before.get(&key).copied();
             if is_checked == Some(false) && !unreachable.contains(target) {
-                match check(&backups, volume, target).await {
+                match check(&self.backups, volume, target).await {
                     Ok(is_done) => is_checked = Some(is_done),
                     Err(error) => unreachable.extend((!error.is_data_loss()).then_some(target)),
                 }
             }
-            seen.insert(key, is_checked.unwrap_or(false));
+            self.seen.insert(key, is_checked.unwrap_or(false));
         }
+        Next::Idle
     }
 }
 

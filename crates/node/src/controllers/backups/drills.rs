@@ -4,16 +4,16 @@
 //! and compares. If the snapshot no longer exists, the leader restores the backup itself.
 
 use super::{Backups, Engine, RETRY_FIRST, RETRY_MAX};
-use crate::{clock::now_ms, controllers::snapshots::members::snapshot_view_of};
-use holdfast_backup::{Blocks, Error, Repository, Result, drill};
-use holdfast_meta::{BackupChange, Catalogue, DrillChange, DrillSuccess, TargetName, Volume};
-use holdfast_types::{Backoff, VolumeId};
-use std::{collections::BTreeSet, time::Duration};
-use tokio::{
-    sync::watch,
-    task::JoinSet,
-    time::{Instant, sleep},
+use crate::{
+    clock::now_ms,
+    cluster::runner::{self, Controller, Jobs, Next, Retry, Schedule},
+    controllers::snapshots::members::snapshot_view_of,
 };
+use holdfast_backup::{Backup, Blocks, Error, Repository, Result, Root, drill};
+use holdfast_meta::{BackupChange, Catalogue, DrillChange, DrillSuccess, TargetName, Volume};
+use holdfast_types::VolumeId;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 /// How often the leader looks for requests.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,23 +23,33 @@ const RUNNING_MAX: usize = 8;
 /// The attempts before an unreachable store or snapshot fails the drill.
 const ATTEMPTS_MAX: usize = 5;
 
-/// On the leader, starts the requested drills, oldest first, until it is dropped.
-pub(crate) async fn run(backups: Backups) {
-    let (cluster, mut tasks, mut local) =
-        (&backups.cluster, JoinSet::new(), BTreeSet::<VolumeId>::new());
-    loop {
-        sleep(CHECK_INTERVAL).await;
-        if cluster.meta.status().leader != Some(cluster.me.id) {
-            (tasks, local) = Default::default();
-            continue;
-        }
-        while let Some(Ok(volume)) = tasks.try_join_next() {
-            local.remove(&volume);
-        }
-        for (requested_ms, volume, target) in startable(&cluster.catalogue(), &local) {
-            let drill = Drill { backups: backups.clone(), volume, target, requested_ms };
-            local.insert(volume);
-            tasks.spawn(async move {
+/// On the leader, starts the requested drills, oldest first.
+pub(crate) struct Drills {
+    backups: Backups,
+    local: Jobs<VolumeId>,
+}
+
+impl Drills {
+    pub(crate) fn new(backups: Backups) -> Self {
+        Self { backups, local: Jobs::default() }
+    }
+}
+
+impl Controller for Drills {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(CHECK_INTERVAL).on_leader(&self.backups.cluster.leadership)
+    }
+
+    fn leadership_changed(&mut self, _: bool) {
+        self.local = Jobs::default();
+    }
+
+    async fn pass(&mut self) -> Next {
+        self.local.collect();
+        let due = startable(&self.backups.cluster.catalogue(), |id| self.local.contains(id));
+        for (requested_ms, volume, target) in due {
+            let drill = Drill { backups: self.backups.clone(), volume, target, requested_ms };
+            self.local.start(volume, async move {
                 let mut catalogues = drill.backups.cluster.meta.catalogue();
                 let ended = async { _ = catalogues.wait_for(|it| !drill.is_requested(it)).await };
                 let change = tokio::select! {
@@ -47,21 +57,21 @@ pub(crate) async fn run(backups: Backups) {
                     () = ended => None,
                 };
                 drill.report(change).await;
-                volume
             });
         }
+        Next::Idle
     }
 }
 
-/// The drill requests to start now. `local` lists the volumes whose drills the leader is already
+/// The drill requests to start now. `is_local` accepts the volumes whose drills the leader is already
 /// running itself.
 fn startable(
     catalogue: &Catalogue,
-    local: &BTreeSet<VolumeId>,
+    is_local: impl Fn(&VolumeId) -> bool,
 ) -> Vec<(u64, VolumeId, TargetName)> {
     let (mut waiting, mut begun) = (Vec::new(), 0);
     for volume in catalogue.volumes_with_drills() {
-        if local.contains(&volume.id) || catalogue.drill_view(volume.id).is_some() {
+        if is_local(&volume.id) || catalogue.drill_view(volume.id).is_some() {
             begun += 1;
         } else if !volume.is_unconfirmed() && !volume.snapshots_unchecked {
             let requests = volume
@@ -79,22 +89,36 @@ fn startable(
 }
 
 /// Runs the comparisons of a snapshot view, until it is dropped.
-pub(super) async fn follow(engine: &Engine, mut touched: watch::Receiver<()>) {
-    let job_of = |view: &Volume| {
-        let job = view.jobs.drill.as_ref()?;
-        Some((view.view_origin()?.volume, job.target.clone(), job.requested_ms, job.backup))
-    };
-    loop {
-        let job = engine.wait_for(&mut touched, job_of).await;
+pub(super) async fn follow(engine: &Engine, touched: watch::Receiver<()>) {
+    runner::run(Comparisons { engine, touched }).await;
+}
+
+struct Comparisons<'a> {
+    engine: &'a Engine,
+    touched: watch::Receiver<()>,
+}
+
+impl Controller for Comparisons<'_> {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_change(self.touched.clone())
+    }
+
+    async fn pass(&mut self) -> Next {
+        let job_of = |view: &Volume| {
+            let job = view.jobs.drill.as_ref()?;
+            Some((view.view_origin()?.volume, job.target.clone(), job.requested_ms, job.backup))
+        };
+        let engine = self.engine;
+        let Some(job) = engine.find(job_of) else { return Next::Idle };
         let (volume, target, requested_ms, backup) = job.clone();
         let drill = Drill { backups: engine.backups.clone(), volume, target, requested_ms };
         let is_over = |view: &Volume| (job_of(view).as_ref() != Some(&job)).then_some(());
         let change = tokio::select! {
             change = Box::pin(with_retries(|| drill.restore(backup, Some(engine)))) => change,
-            () = engine.wait_for(&mut touched, is_over) => None,
+            () = engine.wait_for(&mut self.touched, is_over) => None,
         };
         drill.report(change).await;
-        sleep(RETRY_FIRST).await;
+        Next::After(RETRY_FIRST)
     }
 }
 
@@ -102,19 +126,12 @@ pub(super) async fn follow(engine: &Engine, mut touched: watch::Receiver<()>) {
 async fn with_retries<F: Future<Output = Result<Option<DrillChange>>>>(
     attempt: impl Fn() -> F,
 ) -> Option<DrillChange> {
-    let (mut backoff, mut made) = (Backoff::new(RETRY_FIRST, RETRY_MAX), 1);
-    loop {
-        match attempt().await {
-            Ok(change) => return change,
-            Err(Error::Unreachable(..) | Error::Unreadable(..) | Error::Volume(_))
-                if made < ATTEMPTS_MAX =>
-            {
-                made += 1
-            }
-            Err(error) => return Some(DrillChange::End(Some(Err(error.to_string())))),
-        }
-        sleep(backoff.next_delay()).await;
-    }
+    let is_transient = |it: &Error| {
+        matches!(it, Error::Unreachable(..) | Error::Unreadable(..) | Error::Volume(_))
+    };
+    let retry = Retry::backoff(RETRY_FIRST, RETRY_MAX).at_most(ATTEMPTS_MAX);
+    let result = retry.run(is_transient, attempt).await;
+    result.unwrap_or_else(|error| Some(DrillChange::End(Some(Err(error.to_string())))))
 }
 
 /// One drill request. Its steps return the change that is still to be proposed.
@@ -143,22 +160,28 @@ impl Drill {
         target.check().await.map(|()| target.repository(volume.repository(&self.target)))
     }
 
+    /// The backup to restore.
+    fn choose<'a>(&self, catalogue: &Catalogue, root: &'a Root) -> Result<&'a Backup> {
+        let refusal = |why: &str| Error::NotRestorable(why.into());
+        let backup = root.newest_backup().ok_or_else(|| {
+            refusal("the target has no backup of the volume; run `holdfast backup create`")
+        })?;
+        let known =
+            catalogue.volume(self.volume).and_then(|it| it.backups.targets.get(&self.target));
+        if root.follows_lost_root() && known.and_then(|it| it.uploaded_ms) > Some(backup.taken_ms) {
+            return Err(refusal(
+                "the root that lists the newest backup is missing or damaged; run `holdfast backup \
+                 verify`, and make a new backup",
+            ));
+        }
+        Ok(backup)
+    }
+
     async fn start(&self) -> Result<Option<DrillChange>> {
         let cluster = &self.backups.cluster;
         let root = self.open().await?.root().await?;
-        let backup = root.newest_backup().ok_or_else(|| {
-            Error::NotRestorable(
-                "the target has no backup of the volume; run `holdfast backup create`".into(),
-            )
-        })?;
         let catalogue = cluster.catalogue();
-        let result =
-            catalogue.volume(self.volume).and_then(|it| it.backups.targets.get(&self.target));
-        if root.follows_lost_root() && result.and_then(|it| it.uploaded_ms) > Some(backup.taken_ms)
-        {
-            return Err(Error::NotRestorable("the root that lists the newest backup is missing or damaged; run `holdfast backup \
-                 verify`, and make a new backup".into()));
-        }
+        let backup = self.choose(&catalogue, &root)?;
         let snapshot = catalogue
             .snapshot(backup.snapshot)
             .filter(|it| it.is_listed() && it.volume == self.volume);
@@ -224,11 +247,11 @@ impl Drill {
                 volume.name
             ));
         }
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        let mut retry = Retry::backoff(RETRY_FIRST, RETRY_MAX);
         while self.is_requested(&cluster.catalogue())
             && self.backups.propose(self.command(change.clone())).await.is_err()
         {
-            sleep(backoff.next_delay()).await;
+            retry.again().await;
         }
     }
 }

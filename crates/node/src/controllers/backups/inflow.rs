@@ -1,19 +1,21 @@
 //! Restores a volume, or keeps a standby current, through its engine on this node.
 
+mod following;
 mod markers;
+mod plan;
 mod restore;
 mod standby;
 
 pub(super) use restore::Demands;
 
 use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer};
-use crate::peer::TransferRole;
+use crate::{cluster::runner::Retry, peer::TransferRole};
 use holdfast_backup::{Repository, Result};
 use holdfast_meta::{BackupChange, Inflow, InflowStage, Volume};
-use holdfast_types::{Backoff, SnapshotId, StripePlace};
+use holdfast_types::{SnapshotId, StripePlace};
 use parking_lot::Mutex;
 use std::{collections::VecDeque, sync::atomic::Ordering::SeqCst};
-use tokio::{sync::watch, time::timeout};
+use tokio::sync::watch;
 
 /// Runs the volume's inflow, and returns only if the engine has to be replaced.
 pub(super) async fn follow(
@@ -81,7 +83,7 @@ struct Task<'a> {
 impl Task<'_> {
     /// Repeats `attempt` until it succeeds. An operator's decision ends the pause between attempts.
     async fn retry<T, F: Future<Output = Result<T>>>(&self, mut attempt: impl FnMut() -> F) -> T {
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        let mut retry = Retry::backoff(RETRY_FIRST, RETRY_MAX).pausing_first();
         loop {
             let guard = self.replicas().record().ok().map(|it| it.inflow_guard());
             if let Some(done) = self.check(attempt().await) {
@@ -89,8 +91,7 @@ impl Task<'_> {
             }
             let decided = |it: &Volume| (Some(it.inflow_guard()) != guard).then_some(());
             let mut touched = self.touched.clone();
-            let _ =
-                timeout(backoff.next_delay(), self.engine.wait_for(&mut touched, decided)).await;
+            retry.next_or(self.engine.wait_for(&mut touched, decided)).await;
         }
     }
 

@@ -5,13 +5,17 @@
 //! no node of this cluster has seen, such as those of another cluster that deletes a backup.
 
 use super::{Backups, witness::writer_of};
+use crate::cluster::runner::{Controller, Next, Schedule};
 use holdfast_backup::{Backup, Owner, Result, Root};
 use holdfast_meta::{BackupChange, BackupListing, ProposeError, TargetName, Volume};
 use holdfast_types::{HistoryId, VolumeId};
-use std::{collections::BTreeSet, time::Duration};
-use tokio::time::{sleep, timeout};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::Duration,
+};
+use tokio::time::timeout;
 
-/// How often a node checks whether it leads, and the leader's pause after each stored volume. The
+/// The leader's pause before a round, and after each stored volume. The
 /// pause bounds the number of requests, for which providers charge.
 const TICK: Duration = Duration::from_secs(2);
 /// The leader's pause after it has visited all stored volumes.
@@ -106,49 +110,61 @@ impl Backups {
         }
         Ok(())
     }
-
-    fn polls_listings(&self) -> bool {
-        self.cluster.meta.status().leader == Some(self.cluster.me.id)
-            && self.cluster.catalogue().derives_backup_reports()
-    }
 }
 
-/// On the leader, visits all stored volumes in turn, until it is dropped.
-pub(super) async fn run(backups: &Backups) {
-    loop {
-        sleep(TICK).await;
-        if backups.polls_listings() {
-            visit_all(backups).await;
-            let catalogue = backups.cluster.catalogue();
-            let is_free = catalogue.backup_targets().all(|(_, it)| it.url.starts_with("file://"));
-            drop(catalogue);
-            sleep(if is_free { DIRECTORY_ROUND_INTERVAL } else { ROUND_INTERVAL }).await;
-        }
-    }
+/// On the leader, visits all stored volumes in turn, one in each pass.
+pub(crate) struct Listings {
+    backups: Backups,
+    round: VecDeque<(TargetName, VolumeId)>,
+    /// The targets that have failed in this round.
+    unreachable: BTreeSet<TargetName>,
 }
 
-async fn visit_all(backups: &Backups) {
-    let keys_of = |volume: &Volume| {
-        volume.backups.targets.keys().map(|target| (target.clone(), volume.id)).collect::<Vec<_>>()
-    };
-    let all: Vec<_> =
-        backups.cluster.catalogue().volumes_with_backups().flat_map(keys_of).collect();
-    let mut unreachable = BTreeSet::new();
-    for (target, id) in all {
-        let volume = backups.cluster.volume(id).filter(Volume::makes_backups);
-        let Some(volume) = volume.filter(|_| !unreachable.contains(&target)) else { continue };
-        match backups.refresh_listing(&volume, &target).await {
-            Ok(()) => {}
-            // The checks report damage, and the probe of the target reports any other failure.
-            Err(error) if error.is_data_loss() => {}
-            Err(_) => _ = unreachable.insert(target.clone()),
+impl Listings {
+    pub(crate) fn new(backups: Backups) -> Self {
+        Self { backups, round: VecDeque::new(), unreachable: BTreeSet::new() }
+    }
+
+    /// Returns the pause that the visit requires.
+    async fn visit_next(&mut self) -> Option<Duration> {
+        let (target, id) = self.round.pop_front().filter(|it| !self.unreachable.contains(&it.0))?;
+        let volume = self.backups.cluster.volume(id).filter(Volume::makes_backups)?;
+        // The checks report damage, and the probe of the target reports any other failure.
+        if self.backups.refresh_listing(&volume, &target).await.is_err_and(|it| !it.is_data_loss())
+        {
+            self.unreachable.insert(target.clone());
         }
         // Volumes without a listing do not wait, so that reports are right soon after an upgrade.
-        if volume.backup_listing(&target).is_some() {
-            sleep(TICK).await;
+        volume.backup_listing(&target).map(|_| TICK)
+    }
+}
+
+impl Controller for Listings {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(TICK).on_leader(&self.backups.cluster.leadership)
+    }
+
+    fn leadership_changed(&mut self, _: bool) {
+        self.round.clear();
+    }
+
+    async fn pass(&mut self) -> Next {
+        let catalogue = self.backups.cluster.catalogue();
+        if !catalogue.derives_backup_reports() {
+            return Next::Idle;
         }
-        if !backups.polls_listings() {
-            return;
+        if self.round.is_empty() {
+            self.unreachable.clear();
+            for volume in catalogue.volumes_with_backups() {
+                self.round.extend(volume.backups.targets.keys().map(|it| (it.clone(), volume.id)));
+            }
         }
+        drop(catalogue);
+        let pause = self.visit_next().await.unwrap_or_default();
+        Next::After(match (self.round.is_empty(), self.backups.has_only_directories()) {
+            (false, _) => pause,
+            (true, true) => pause + DIRECTORY_ROUND_INTERVAL + TICK,
+            (true, false) => pause + ROUND_INTERVAL + TICK,
+        })
     }
 }

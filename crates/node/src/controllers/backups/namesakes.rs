@@ -2,14 +2,14 @@
 //! (ADR 0123). A new cluster would take that one for the successor, unless this cluster answers.
 
 use super::{Backups, Stamp, settings, witness::writer_of};
-use holdfast_backup::Result;
+use crate::cluster::runner::{Controller, Next, Schedule};
+use holdfast_backup::{Result, Root};
 use holdfast_meta::{FeatureLevel, TargetName, Volume};
 use holdfast_types::VolumeId;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     time::{Duration, Instant},
 };
-use tokio::time::sleep;
 
 /// The pause after each stored volume, which bounds the number of requests.
 const TICK: Duration = Duration::from_secs(1);
@@ -23,58 +23,96 @@ const NAMES_MAX: Duration = Duration::from_secs(3600);
 /// those of other clusters.
 type Names = BTreeMap<(TargetName, VolumeId), Option<String>>;
 
-/// On the leader, visits the stored volumes that no volume writes to, until it is dropped.
-pub(super) async fn run(backups: &Backups) {
-    let (cluster, mut names, mut since) = (&backups.cluster, Names::new(), Instant::now());
-    loop {
-        let catalogue = cluster.catalogue();
-        let is_free = catalogue.backup_targets().all(|(_, it)| it.url.starts_with("file://"));
-        drop(catalogue);
-        sleep(if is_free { 2 * TICK } else { ROUND_INTERVAL }).await;
-        let catalogue = cluster.catalogue();
-        let targets = catalogue.backup_targets().map(|(name, _)| name.clone());
-        let targets: Vec<_> = targets.filter(|it| catalogue.writable_target(it).is_ok()).collect();
-        let is_active = cluster.meta.status().leader == Some(cluster.me.id)
-            && catalogue.feature_level() >= FeatureLevel::V9;
-        drop(catalogue);
-        if is_free || since.elapsed() >= NAMES_MAX {
-            names.retain(|_, name| name.is_none());
-            since = Instant::now();
+/// On the leader, visits the stored volumes that no volume writes to, one in each pass.
+pub(crate) struct Namesakes {
+    backups: Backups,
+    names: Names,
+    names_since: Instant,
+    /// The rest of the round. A target without an id is still to be listed.
+    round: VecDeque<(TargetName, Option<VolumeId>)>,
+}
+
+impl Controller for Namesakes {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(2 * TICK).on_leader(&self.backups.cluster.leadership)
+    }
+
+    fn leadership_changed(&mut self, _: bool) {
+        (self.names, self.round) = Default::default();
+    }
+
+    async fn pass(&mut self) -> Next {
+        if self.round.is_empty() {
+            self.plan_round();
         }
-        names.retain(|(target, _), _| is_active && targets.contains(target));
-        for target in targets.iter().filter(|_| is_active) {
-            // The checks report damage, and the probe of the target reports any other failure.
-            let _ = visit_all(backups, target, &mut names).await;
+        let mut pause = Duration::ZERO;
+        if let Some((target, id)) = self.round.pop_front() {
+            let visited = match id {
+                None => self.list(&target).await.map(|()| Duration::ZERO),
+                Some(id) => self.visit_if_unknown(&target, id).await,
+            };
+            match visited {
+                Ok(needed) => pause = needed,
+                // The checks report damage, and the probe of the target reports any other failure.
+                Err(_) => self.round.retain(|it| it.0 != target),
+            }
         }
+        Next::After(match (self.round.is_empty(), self.backups.has_only_directories()) {
+            (false, _) => pause,
+            (true, true) => pause + 2 * TICK,
+            (true, false) => pause + ROUND_INTERVAL,
+        })
     }
 }
 
-async fn visit_all(backups: &Backups, target: &TargetName, names: &mut Names) -> Result<()> {
-    let has_live_volume = |name: &str| holder(backups, target, name).is_some();
-    let uses_target = |it: &Volume| it.backups.targets.contains_key(target);
-    if !backups.cluster.catalogue().volumes_with_backups().any(uses_target) {
-        return Ok(());
+impl Namesakes {
+    pub(crate) fn new(backups: Backups) -> Self {
+        Self { backups, names: Names::new(), names_since: Instant::now(), round: VecDeque::new() }
     }
-    let ids = backups.targets.open(target).await?.repositories().await?;
-    names.retain(|(of, id), _| of != target || ids.contains(id));
-    for id in ids {
-        let key = (target.clone(), id);
+
+    fn plan_round(&mut self) {
+        let catalogue = self.backups.cluster.catalogue();
+        let is_watched = |target: &TargetName| {
+            catalogue.feature_level() >= FeatureLevel::V9
+                && catalogue.writable_target(target).is_ok()
+        };
+        if self.backups.has_only_directories() || self.names_since.elapsed() >= NAMES_MAX {
+            self.names.retain(|_, name| name.is_none());
+            self.names_since = Instant::now();
+        }
+        self.names.retain(|(target, _), _| is_watched(target));
+        for (target, _) in catalogue.backup_targets().filter(|it| is_watched(it.0)) {
+            if catalogue.volumes_with_backups().any(|it| it.backups.targets.contains_key(target)) {
+                self.round.push_back((target.clone(), None));
+            }
+        }
+    }
+
+    async fn list(&mut self, target: &TargetName) -> Result<()> {
+        let ids = self.backups.targets.open(target).await?.repositories().await?;
+        self.names.retain(|(of, id), _| of != target || ids.contains(id));
+        ids.into_iter().rev().for_each(|id| self.round.push_front((target.clone(), Some(id))));
+        Ok(())
+    }
+
+    /// Returns the pause that the visit requires.
+    async fn visit_if_unknown(&mut self, target: &TargetName, id: VolumeId) -> Result<Duration> {
+        let (backups, key) = (&self.backups, (target.clone(), id));
+        let has_live_volume = |name: &str| holder(backups, target, name).is_some();
         let is_written =
             writer_of(&backups.cluster.catalogue(), target, id).is_some_and(settings::is_live);
-        if is_written
-            || names.get(&key).is_some_and(|it| !it.as_deref().is_some_and(has_live_volume))
-        {
-            continue;
+        let is_harmless = |name: &Option<String>| !name.as_deref().is_some_and(has_live_volume);
+        if is_written || self.names.get(&key).is_some_and(is_harmless) {
+            return Ok(Duration::ZERO);
         }
         match visit(backups, target, id).await {
             Ok(Visit::Empty) => {}
-            Ok(Visit::Named(name)) => drop(names.insert(key, name)),
-            Err(error) if error.is_data_loss() => drop(names.insert(key, None)),
+            Ok(Visit::Named(name)) => drop(self.names.insert(key, name)),
+            Err(error) if error.is_data_loss() => drop(self.names.insert(key, None)),
             Err(error) => return Err(error),
         }
-        sleep(TICK).await;
+        Ok(TICK)
     }
-    Ok(())
 }
 
 enum Visit {
@@ -92,24 +130,11 @@ fn holder(backups: &Backups, target: &TargetName, name: &str) -> Option<Volume> 
 async fn visit(backups: &Backups, target: &TargetName, id: VolumeId) -> Result<Visit> {
     let opened = backups.targets.open(target).await?;
     let root = opened.repository(id).root().await?;
-    let (Some(owner), Some(name)) = (root.owner, root.settings["name"].as_str()) else {
-        return Ok(Visit::Empty);
-    };
-    if owner != backups.owner(owner.volume) {
-        return Ok(Visit::Named(None));
-    }
-    let (now, named) = (Stamp::now(backups), Visit::Named(Some(name.to_owned())));
-    // Only the older process answers, so two copies do not answer each other for ever.
-    let Some(volume) = holder(backups, target, name).filter(|it| {
-        it.id != owner.volume && now.has_older_writer_than(&Stamp::of(&root.settings))
-    }) else {
-        return Ok(named);
-    };
-    let repository = opened.repository(volume.repository(target));
-    let own = repository.root().await?;
-    if own.settings["name"] == name
-        && Stamp::of(&own.settings)
-            .is_succeeded_by(&Stamp::of(&root.settings), volume.trash_version)
+    let now = Stamp::now(backups);
+    let (visit, rival) = judge(backups, target, &root, &now);
+    let Some(volume) = rival else { return Ok(visit) };
+    let (repository, name) = (opened.repository(volume.repository(target)), &volume.name);
+    if is_mistaken_for_successor(&root, &*repository.root().await?, &volume)
         && !settings::may_be_of_a_copy(backups, &volume, &repository).await?
     {
         let restate = |it: &mut serde_json::Value| settings::update(it, &volume, target, &now);
@@ -119,5 +144,32 @@ async fn visit(backups: &Backups, target: &TargetName, id: VolumeId) -> Result<V
              {target}, as {id}; purge it unless it is needed, or a new cluster may need an id"
         ));
     }
-    Ok(named)
+    Ok(visit)
+}
+
+/// The name of the stored volume with this `root`, and the live volume that should answer it, if any.
+fn judge(
+    backups: &Backups,
+    target: &TargetName,
+    root: &Root,
+    now: &Stamp,
+) -> (Visit, Option<Volume>) {
+    let (Some(owner), Some(name)) = (root.owner, root.settings["name"].as_str()) else {
+        return (Visit::Empty, None);
+    };
+    if owner != backups.owner(owner.volume) {
+        return (Visit::Named(None), None);
+    }
+    // Only the older process answers, so two copies do not answer each other for ever.
+    let answers = |it: &Volume| {
+        it.id != owner.volume && now.has_older_writer_than(&Stamp::of(&root.settings))
+    };
+    (Visit::Named(Some(name.to_owned())), holder(backups, target, name).filter(answers))
+}
+
+/// Whether readers take the `other` root for the successor of the `own` one of `volume`.
+fn is_mistaken_for_successor(other: &Root, own: &Root, volume: &Volume) -> bool {
+    own.settings["name"] == other.settings["name"]
+        && Stamp::of(&own.settings)
+            .is_succeeded_by(&Stamp::of(&other.settings), volume.trash_version)
 }

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     clock::{self, now_ms},
+    cluster::runner::{self, Controller, Next, Schedule},
     peer::TransferRole,
 };
 use futures_util::future::BoxFuture;
@@ -118,32 +119,49 @@ fn batch(taken: CommitBatch) -> Batch {
 /// engine's whole epoch.
 pub(super) async fn follow(
     engine: &Engine,
-    mut feed: Option<mpsc::Receiver<Batch>>,
-    mut touched: watch::Receiver<()>,
+    feed: Option<mpsc::Receiver<Batch>>,
+    touched: watch::Receiver<()>,
 ) {
-    let backups = &engine.backups;
-    loop {
-        if backups.cluster.volume(engine.volume).is_none_or(|it| wanted(&it).is_none()) {
-            feed = None;
-        }
-        let found = |it: &Volume| {
-            let history = it.backup_history();
-            Some((
-                destination(it)?,
-                history,
-                it.backups.stored_epoch(engine.epoch),
-                it.backups.branch,
-            ))
+    runner::run(Protection { engine, feed, touched, superseded: None }).await;
+}
+
+/// Each pass runs one shipper to its end.
+struct Protection<'a> {
+    engine: &'a Engine,
+    feed: Option<mpsc::Receiver<Batch>>,
+    touched: watch::Receiver<()>,
+    /// A superseded shipper stays listed, and is not started again for the same destination.
+    superseded: Option<(Arc<Transfer>, (TargetName, VolumeId))>,
+}
+
+impl Controller for Protection<'_> {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_change(self.touched.clone())
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (engine, backups) = (self.engine, &self.engine.backups);
+        let found = engine.find(|it| {
+            let epoch = it.backups.stored_epoch(engine.epoch);
+            Some((destination(it)?, it.backup_history(), epoch, it.backups.branch))
+        });
+        let Some((to, history, epoch, branch)) = found else {
+            (self.feed, self.superseded) = (None, None);
+            return Next::Idle;
         };
-        let ((target, id), history, epoch, branch) = engine.wait_for(&mut touched, found).await;
-        let feed = match feed.take() {
+        self.superseded.take_if(|(_, refused)| *refused != to);
+        if self.superseded.is_some() {
+            return Next::Idle;
+        }
+        let feed = match self.feed.take() {
             Some(feed) => feed,
             None => open_feed(engine, false).await,
         };
         // The feed only notices a branch that begins after it was opened.
         if backups.cluster.volume(engine.volume).is_some_and(|it| it.backups.branch != branch) {
-            continue;
+            return Next::Obsolete;
         }
+        let (target, id) = to.clone();
         let (owner, host) = (backups.owner(engine.volume), Arc::new(SystemHost));
         let shipment = Shipment::new(owner, history, epoch, host, backups.budget.clone());
         let transfer = backups.registry.add(
@@ -152,15 +170,8 @@ pub(super) async fn follow(
             Transfer::shipping(shipment),
         );
         let (repository, keep_ms) = (OnceCell::new(), AtomicU64::new(u64::MAX));
-        let shipper = Shipper {
-            engine: engine.clone(),
-            target: target.clone(),
-            id,
-            history,
-            epoch,
-            repository,
-            keep_ms,
-        };
+        let shipper =
+            Shipper { engine: engine.clone(), target, id, history, epoch, repository, keep_ms };
         shipper.keep_ms();
         let (running, mut ended) = watch::channel(());
         {
@@ -171,14 +182,12 @@ pub(super) async fn follow(
                 drop(running);
             });
         }
-        // A superseded shipper stays listed, and is not started again for this engine.
         let _ = ended.changed().await;
-        if transfer.time_ms.lock().is_some() {
-            let refused = Some((target, id));
-            engine.wait_for(&mut touched, |it| (destination(it) != refused).then_some(())).await;
-        } else {
-            tokio::time::sleep(FEED_INTERVAL).await;
+        if transfer.time_ms.lock().is_none() {
+            return Next::After(FEED_INTERVAL);
         }
+        self.superseded = Some((transfer, to));
+        Next::NOW
     }
 }
 
@@ -205,7 +214,7 @@ impl Shipper {
                 // If this proposal fails, the volume only keeps an idle maintenance engine.
                 let _ = self.set_needs_base(false).await;
             },
-            () = self.watch(shipment) => {}
+            _ = runner::run(ShipmentMonitor { shipper: self, shipment, failures: 0 }) => {}
         }
     }
 
@@ -227,38 +236,6 @@ impl Shipper {
             && catalogue.writable_target(&self.target).is_ok()
     }
 
-    /// Records events about shipping failures. Returns if shipping fails while the volume is no
-    /// longer protected in this target, so that the backlog is dropped.
-    async fn watch(&self, shipment: &Shipment) {
-        let (cluster, mut failures) = (&self.engine.backups.cluster, 0_u32);
-        loop {
-            tokio::time::sleep(EVENT_INTERVAL).await;
-            let status = shipment.status();
-            // A check that has found damage asks for a base in the catalogue.
-            let protection =
-                cluster.volume(self.engine.volume).and_then(|it| it.backups.protection);
-            if protection.is_some_and(|it| it.needs_base)
-                && (!status.needs_base || status.error.is_some())
-            {
-                shipment.recheck();
-            }
-            let Some(error) = status.error else {
-                if std::mem::take(&mut failures) >= 2 {
-                    self.engine.note(format!("its writes are shipped to {} again", self.target));
-                }
-                continue;
-            };
-            failures += 1;
-            if failures == 2 {
-                tracing::warn!(volume = %self.engine.volume, error, "protection is falling behind");
-                self.engine.note(format!("its protection is falling behind: {error}"));
-            }
-            if self.has_ended() && !self.is_paused() {
-                return;
-            }
-        }
-    }
-
     /// The id of a running base at or above `lsn`.
     fn running_base(&self, catalogue: &Catalogue, lsn: u64) -> Option<u64> {
         let jobs = catalogue.backup_jobs(self.engine.volume, &self.target).into_iter();
@@ -269,6 +246,41 @@ impl Shipper {
         jobs.filter(|(view, job)| job.kind == BackupKind::Base && is_enough(view))
             .map(|(_, job)| job.id)
             .next()
+    }
+}
+
+/// Records events about shipping failures. It stops if shipping fails while the volume is no longer
+/// protected in this target, so that the backlog is dropped.
+struct ShipmentMonitor<'a> {
+    shipper: &'a Shipper,
+    shipment: &'a Shipment,
+    failures: u32,
+}
+
+impl Controller for ShipmentMonitor<'_> {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(EVENT_INTERVAL)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (Shipper { engine, target, .. }, status) = (self.shipper, self.shipment.status());
+        // A check that has found damage asks for a base in the catalogue.
+        let needs_base = engine.find(|it| Some(it.backups.protection.as_ref()?.needs_base));
+        if needs_base == Some(true) && (!status.needs_base || status.error.is_some()) {
+            self.shipment.recheck();
+        }
+        let Some(error) = status.error else {
+            if std::mem::take(&mut self.failures) >= 2 {
+                engine.note(format!("its writes are shipped to {target} again"));
+            }
+            return Next::Idle;
+        };
+        self.failures += 1;
+        if self.failures == 2 {
+            tracing::warn!(volume = %engine.volume, error, "protection is falling behind");
+            engine.note(format!("its protection is falling behind: {error}"));
+        }
+        if self.shipper.has_ended() && !self.shipper.is_paused() { Next::Stop } else { Next::Idle }
     }
 }
 

@@ -2,38 +2,63 @@
 //! before the next backup or check needs it.
 
 use super::Backups;
-use crate::peer::{Subject, TaskKind};
+use crate::{
+    cluster::runner::{Controller, Next, Schedule},
+    peer::{Subject, TaskKind},
+};
 use futures_util::future::join_all;
 use holdfast_meta::TargetName;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-/// How often a node checks whether it leads, and retries while a target fails.
+/// How often the leader retries while a target fails.
 const TICK: Duration = Duration::from_secs(2);
 /// The time between two reads while all targets work. Providers charge for each request.
 const INTERVAL: Duration = Duration::from_secs(60);
 /// The timeout for one probe, including retries.
 const READ_MAX: Duration = Duration::from_secs(20);
 
-/// Runs until it is dropped.
-pub(super) async fn run(backups: &Backups) {
-    let (cluster, mut due, mut failing) = (&backups.cluster, Instant::now(), Vec::new());
-    loop {
-        sleep(TICK).await;
-        let leads = cluster.meta.status().leader == Some(cluster.me.id);
-        let is_due = Instant::now() >= due;
-        let catalogue = cluster.catalogue();
-        let names = catalogue.backup_targets().map(|(name, _)| name);
-        let names = names.filter(|name| leads && (is_due || failing.contains(*name)));
-        let reads: Vec<_> = names.map(|name| error(backups, name.clone())).collect();
-        let errors: Vec<_> = join_all(reads).await.into_iter().flatten().collect();
-        if is_due || !leads {
-            due = Instant::now() + if leads { INTERVAL } else { Duration::ZERO };
-        }
-        failing = errors.iter().map(|(name, _)| name.clone()).collect();
+pub(crate) struct Reachability {
+    backups: Backups,
+    /// When the targets that work are read again.
+    due: Instant,
+    failing: Vec<TargetName>,
+}
+
+impl Reachability {
+    pub(crate) fn new(backups: Backups) -> Self {
+        Self { backups, due: Instant::now(), failing: Vec::new() }
+    }
+
+    fn report(&mut self, errors: Vec<(TargetName, String)>) {
+        self.failing = errors.iter().map(|(name, _)| name.clone()).collect();
         let errors =
             errors.into_iter().map(|(name, error)| (Subject::Target(name.to_string()), error));
-        cluster.failures.set(TaskKind::TargetAccess, errors.collect());
+        self.backups.cluster.failures.set(TaskKind::TargetAccess, errors.collect());
+    }
+}
+
+impl Controller for Reachability {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(TICK).on_leader(&self.backups.cluster.leadership)
+    }
+
+    fn leadership_changed(&mut self, _: bool) {
+        self.due = Instant::now();
+        self.report(Vec::new());
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (is_due, catalogue) = (Instant::now() >= self.due, self.backups.cluster.catalogue());
+        let names = catalogue.backup_targets().map(|(name, _)| name);
+        let names = names.filter(|name| is_due || self.failing.contains(*name));
+        let reads: Vec<_> = names.map(|name| error(&self.backups, name.clone())).collect();
+        let errors = join_all(reads).await.into_iter().flatten().collect();
+        if is_due {
+            self.due = Instant::now() + INTERVAL;
+        }
+        self.report(errors);
+        Next::Idle
     }
 }
 

@@ -5,7 +5,10 @@
 //! final state.
 
 use super::{Backups, stored_settings};
-use crate::clock::now_ms;
+use crate::{
+    clock::now_ms,
+    cluster::runner::{Controller, Next, Schedule},
+};
 use holdfast_backup::{Error, Result, Root, is_future};
 use holdfast_meta::{BackupChange, FeatureLevel, Incarnation, TargetName, Volume, VolumeRole};
 use holdfast_types::{HistoryId, VolumeId};
@@ -22,20 +25,31 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A stored volume that a volume of this cluster owns.
 type Owned = (VolumeId, Arc<Root>);
 
-/// Handles each recovered or adopted volume once for each target. Runs until it is dropped.
-pub(crate) async fn run(backups: Backups) {
-    let (cluster, mut done) = (&backups.cluster, BTreeMap::<TargetName, BTreeSet<VolumeId>>::new());
-    loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        let (status, catalogue) = (cluster.meta.status(), cluster.catalogue());
-        if status.leader != Some(cluster.me.id)
-            || catalogue.last_gap(status.incarnation) == Incarnation::FIRST
-            || catalogue.feature_level() < FeatureLevel::V6
+/// On the leader, handles each recovered or adopted volume once for each target.
+pub(crate) struct Relinker {
+    backups: Backups,
+    done: BTreeMap<TargetName, BTreeSet<VolumeId>>,
+}
+
+impl Relinker {
+    pub(crate) fn new(backups: Backups) -> Self {
+        Self { backups, done: BTreeMap::new() }
+    }
+}
+
+impl Controller for Relinker {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(CHECK_INTERVAL).on_leader(&self.backups.cluster.leadership)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (cluster, catalogue) = (&self.backups.cluster, self.backups.cluster.catalogue());
+        if cluster.last_gap() == Incarnation::FIRST || catalogue.feature_level() < FeatureLevel::V6
         {
-            continue;
+            return Next::Idle;
         }
         for (target, _) in catalogue.backup_targets().filter(|(_, it)| !it.read_only) {
-            let done = done.entry(target.clone()).or_default();
+            let done = self.done.entry(target.clone()).or_default();
             let is_due = |it: &&Volume| {
                 it.recovered_ms().is_some()
                     && it.role == VolumeRole::Primary
@@ -43,7 +57,7 @@ pub(crate) async fn run(backups: Backups) {
             };
             let due: Vec<_> = catalogue.volumes().filter(is_due).map(|it| it.id).collect();
             if !due.is_empty() {
-                match relink(&backups, target, &due).await {
+                match relink(&self.backups, target, &due).await {
                     Ok(()) => done.extend(due),
                     Err(error) => {
                         tracing::debug!(%target, %error, "cannot relink recovered volumes yet")
@@ -51,6 +65,7 @@ pub(crate) async fn run(backups: Backups) {
                 }
             }
         }
+        Next::Idle
     }
 }
 
@@ -83,34 +98,35 @@ async fn relink(backups: &Backups, target: &TargetName, volumes: &[VolumeId]) ->
         }
     }
     for volume in volumes.iter().filter_map(|id| backups.cluster.volume(*id)) {
-        let (current, candidates) = (volume.repository(target), owned.remove(&volume.id));
-        let mut candidates = candidates.unwrap_or_default();
-        // The other lines of the current stored volume belong to other copies of this cluster.
-        let first = candidates.iter().find(|it| it.0 == current).and_then(|it| it.1.first_line());
-        candidates
-            .retain(|(id, root)| *id == current || first.is_none() || root.first_line() != first);
-        let candidates = candidates.into_iter();
-        let chosen = candidates.max_by(|a, b| compare(volume.backup_history(), current, a, b));
-        let Some((repository, root)) = chosen else { continue };
-        let keep_s = stored_settings(&root).protection_keep_s;
-        let is_known =
-            volume.backups.protection.is_some() || volume.backups.is_protection_confirmed;
-        let keep_s = keep_s.filter(|_| !is_known);
-        if repository != current || keep_s.is_some() || !volume.backups.targets.contains_key(target)
-        {
-            let change = BackupChange::Relink {
-                volume: volume.id,
-                target: target.clone(),
-                repository,
-                keep_s,
-            };
+        let candidates = owned.remove(&volume.id).unwrap_or_default();
+        if let Some((change, event)) = plan(&volume, target, candidates) {
             backups.propose(change).await.map_err(|error| Error::Volume(error.to_string()))?;
-            let what = if keep_s.is_some() { "backups and its protection" } else { "backups" };
-            backups
-                .cluster
-                .events
-                .record(format!("volume {}: continues its {what} in {target}", volume.name));
+            backups.cluster.events.record(event);
         }
     }
     Ok(())
+}
+
+/// Chooses among the stored volumes that `volume` owns. Returns the change and its event, unless the
+/// catalogue is right already.
+fn plan(
+    volume: &Volume,
+    target: &TargetName,
+    mut owned: Vec<Owned>,
+) -> Option<(BackupChange, String)> {
+    let current = volume.repository(target);
+    // The other lines of the current stored volume belong to other copies of this cluster.
+    let first = owned.iter().find(|it| it.0 == current).and_then(|it| it.1.first_line());
+    owned.retain(|(id, root)| *id == current || first.is_none() || root.first_line() != first);
+    let (repository, root) =
+        owned.into_iter().max_by(|a, b| compare(volume.backup_history(), current, a, b))?;
+    let is_known = volume.backups.protection.is_some() || volume.backups.is_protection_confirmed;
+    let keep_s = stored_settings(&root).protection_keep_s.filter(|_| !is_known);
+    if repository == current && keep_s.is_none() && volume.backups.targets.contains_key(target) {
+        return None;
+    }
+    let what = if keep_s.is_some() { "backups and its protection" } else { "backups" };
+    let change =
+        BackupChange::Relink { volume: volume.id, target: target.clone(), repository, keep_s };
+    Some((change, format!("volume {}: continues its {what} in {target}", volume.name)))
 }

@@ -2,7 +2,7 @@
 
 use super::{Backups, stored_settings};
 use crate::{clock::now_ms, controllers::schedules};
-use holdfast_backup::{Purpose, Repository, Result, is_future};
+use holdfast_backup::{Purpose, Repository, Result, Root, is_future};
 use holdfast_meta::{BackupJob, BackupKind, ScheduleAction, ScheduleKey, Volume};
 use holdfast_types::VolumeId;
 
@@ -36,28 +36,28 @@ pub(super) async fn expire(
     };
     let root = repository.root().await?;
     root.check_owner(backups.owner(volume.id))?;
+    for id in expired(&root, &volume, &key, backups.cluster.clock.read().settled_s) {
+        repository.delete_backup(id).await?;
+    }
+    Ok(())
+}
+
+/// The ids of the backups that the schedule `key` no longer keeps.
+fn expired(root: &Root, volume: &Volume, key: &ScheduleKey, settled_s: u64) -> Vec<u64> {
     let is_own = |it: &Purpose| matches!(it, Purpose::Scheduled { schedule, .. } if schedule == key.1.as_str());
     let expired_among = |with_damaged: bool| {
         let own = root
             .complete()
             .filter(|it| root.is_on_main_line(it.id))
             .filter(|it| is_own(&it.purpose) && (with_damaged || !root.is_damaged(it)));
-        schedules::expired(
-            &backups.cluster,
-            &volume,
-            &key,
-            own.map(|it| (it, it.taken_ms)).collect(),
-        )
+        schedules::expired(settled_s, volume, key, own.map(|it| (it, it.taken_ms)).collect())
     };
     // Apply retention to the intact backups separately, so that a damaged backup never causes an
     // intact one to expire.
     let mut expired = expired_among(true);
     expired.retain(|it| root.is_damaged(it));
     expired.extend(expired_among(false));
-    for backup in expired {
-        repository.delete_backup(backup.id).await?;
-    }
-    Ok(())
+    expired.iter().map(|it| it.id).collect()
 }
 
 /// Whether the target says that `volume` is protected, and a recovery may have made the catalogue

@@ -55,16 +55,10 @@ pub(super) async fn check_log(
     reached: Reached,
 ) -> Result<()> {
     let rolled_back = |catalogue: &Catalogue| {
-        let volume = catalogue.volume(engine.volume)?;
-        let is_ahead = match reached.epoch > epoch {
-            // A later engine explains everything else, and makes its own comparison.
-            true => reached.epoch > volume.backups.stored_epoch(volume.epoch),
-            false => {
-                reached.has_later_log
-                    || reached.later_bases.iter().any(|id| catalogue.snapshot(*id).is_none())
-            }
-        };
-        is_ahead.then(|| volume.clone())
+        catalogue
+            .volume(engine.volume)
+            .filter(|it| is_log_ahead(catalogue, it, epoch, &reached))
+            .cloned()
     };
     if rolled_back(&engine.backups.cluster.catalogue()).is_none() {
         return Ok(());
@@ -75,6 +69,18 @@ pub(super) async fn check_log(
         branch(&engine.backups, &volume, reached.epoch, LOST).await?;
     }
     Err(Error::Superseded)
+}
+
+/// Whether the log that the shipper of `epoch` has `reached` holds states that the volume has lost.
+fn is_log_ahead(catalogue: &Catalogue, volume: &Volume, epoch: u64, reached: &Reached) -> bool {
+    match reached.epoch > epoch {
+        // A later engine explains everything else, and makes its own comparison.
+        true => reached.epoch > volume.backups.stored_epoch(volume.epoch),
+        false => {
+            reached.has_later_log
+                || reached.later_bases.iter().any(|id| catalogue.snapshot(*id).is_none())
+        }
+    }
 }
 
 /// Returns whether a standby's promotion was refused because of an engine that a rollback has lost.

@@ -1,7 +1,14 @@
 //! The settings that are stored with a volume's backups.
 
 use super::{Backups, Stamp};
-use crate::{clock::now_ms, cluster::volume_settings::to_stored, controllers::schedules};
+use crate::{
+    clock::now_ms,
+    cluster::{
+        runner::{Controller, Next, Schedule},
+        volume_settings::to_stored,
+    },
+    controllers::schedules,
+};
 use holdfast_api::types::{StoredSchedule, StoredSettings};
 use holdfast_backup::{Repository, Result, Root};
 use holdfast_meta::{
@@ -42,20 +49,38 @@ struct Last {
 
 type Stored = BTreeMap<(VolumeId, TargetName), Last>;
 
-/// On the leader, writes changed settings to the targets, until it is dropped. A restore would
+/// On the leader, writes changed settings to the targets. A restore would
 /// otherwise get those of the last backup, which for a protected volume can be from its creation.
-pub(crate) async fn run(backups: Backups) {
-    let (cluster, mut stored, mut done) = (&backups.cluster, Stored::new(), Weak::new());
-    loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        let (as_of, catalogue) = (Stamp::now(&backups), cluster.catalogue());
-        if cluster.meta.status().leader != Some(cluster.me.id) {
-            (stored, done) = Default::default();
-        } else if !done.ptr_eq(&Arc::downgrade(&catalogue))
-            && store_changes(&backups, &catalogue, &as_of, &mut stored).await
+pub(crate) struct SettingsWriter {
+    backups: Backups,
+    stored: Stored,
+    /// The last catalogue whose settings have reached all targets.
+    done: Weak<Catalogue>,
+}
+
+impl SettingsWriter {
+    pub(crate) fn new(backups: Backups) -> Self {
+        Self { backups, stored: Stored::new(), done: Weak::new() }
+    }
+}
+
+impl Controller for SettingsWriter {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(CHECK_INTERVAL).on_leader(&self.backups.cluster.leadership)
+    }
+
+    fn leadership_changed(&mut self, _: bool) {
+        (self.stored, self.done) = Default::default();
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (as_of, catalogue) = (Stamp::now(&self.backups), self.backups.cluster.catalogue());
+        if !self.done.ptr_eq(&Arc::downgrade(&catalogue))
+            && store_changes(&self.backups, &catalogue, &as_of, &mut self.stored).await
         {
-            done = Arc::downgrade(&catalogue);
+            self.done = Arc::downgrade(&catalogue);
         }
+        Next::Idle
     }
 }
 

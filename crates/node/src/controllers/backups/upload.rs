@@ -1,15 +1,23 @@
 //! Uploads the backups of the snapshot views whose engines run on this node.
 
 use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, retention, rollback, settings};
-use crate::{cluster::SnapshotCallError, peer::TransferRole};
+use crate::{
+    cluster::{
+        SnapshotCallError,
+        runner::{self, Controller, Next, Retry, Schedule},
+    },
+    peer::TransferRole,
+};
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use holdfast_backup::{
     Backup, Blocks, ChangedSlots, Collection, Contents, Error, NewBackup, Purpose, Result, Source,
     back_up, collect,
 };
-use holdfast_meta::{BackupChange, BackupJob, BackupKind, CloneOrigin, FeatureLevel, Volume};
-use holdfast_types::{Backoff, BlockMask, SlotNo, SnapshotId, size};
-use std::collections::BTreeSet;
+use holdfast_meta::{
+    BackupChange, BackupJob, BackupKind, Catalogue, CloneOrigin, FeatureLevel, Volume,
+};
+use holdfast_types::{BlockMask, SlotNo, SnapshotId, size};
+use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::watch;
 
 /// Runs the view's jobs until it is dropped. They run concurrently, so that a failing target does
@@ -38,12 +46,14 @@ async fn run_job(
     origin: CloneOrigin,
     mut touched: watch::Receiver<()>,
 ) -> u64 {
-    let upload = Upload { engine, job: &job, origin };
+    let role = TransferRole::Job(job.id);
+    let transfer = engine.backups.registry.add(engine.volume, role, Transfer::default());
+    let upload = Upload { engine, job: &job, origin, transfer };
     let is_over = |view: &Volume| (!view.jobs.backups.contains(&job)).then_some(());
     tokio::select! {
         biased;
         () = engine.wait_for(&mut touched, is_over) => {}
-        () = Box::pin(upload.run()) => {}
+        _ = runner::run(upload) => {}
     }
     job.id
 }
@@ -52,42 +62,39 @@ struct Upload<'a> {
     engine: &'a Engine,
     job: &'a BackupJob,
     origin: CloneOrigin,
+    transfer: Arc<Transfer>,
+}
+
+/// Each pass is one attempt, until the job has ended.
+impl Controller for Upload<'_> {
+    fn schedule(&self) -> Schedule {
+        Schedule::at_once().with_backoff(RETRY_FIRST, RETRY_MAX)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let Self { engine, job, origin, transfer } = &*self;
+        let mut catalogue = engine.backups.cluster.meta.catalogue();
+        let _ = catalogue.wait_for(|it| it.may_run(origin.volume, job)).await;
+        let result = self.attempt(transfer).await;
+        let error = result.as_ref().err();
+        let is_final = matches!(error, None | Some(Error::NotOwner(_) | Error::NameTaken(_)));
+        // Report the error again if another job's success has cleared it from the catalogue.
+        let is_unreported = catalogue.borrow().backup_error(origin.volume, &job.target).is_none();
+        if transfer.attempted(error) || is_final || is_unreported {
+            self.report(&result, is_final).await;
+        }
+        if !is_final {
+            return Next::Failed;
+        }
+        let end =
+            BackupChange::End { view: engine.volume, job: job.id, is_complete: error.is_none() };
+        let retry = Retry::backoff(RETRY_FIRST, RETRY_MAX);
+        retry.until(|| async { engine.propose(end.clone()).await.ok() }).await;
+        Next::Stop
+    }
 }
 
 impl Upload<'_> {
-    /// Retries until the job has ended.
-    async fn run(&self) {
-        let Self { engine, job, origin } = self;
-        let (backups, role) = (&engine.backups, TransferRole::Job(job.id));
-        let transfer = backups.registry.add(engine.volume, role, Transfer::default());
-        let mut catalogue = backups.cluster.meta.catalogue();
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
-        loop {
-            let _ = catalogue.wait_for(|it| it.may_run(origin.volume, job)).await;
-            let result = self.attempt(&transfer).await;
-            let error = result.as_ref().err();
-            let is_final = matches!(error, None | Some(Error::NotOwner(_) | Error::NameTaken(_)));
-            // Report the error again if another job's success has cleared it from the catalogue.
-            let is_unreported =
-                catalogue.borrow().backup_error(origin.volume, &job.target).is_none();
-            if transfer.attempted(error) || is_final || is_unreported {
-                self.report(&result, is_final).await;
-            }
-            let end = BackupChange::End {
-                view: engine.volume,
-                job: job.id,
-                is_complete: error.is_none(),
-            };
-            if is_final {
-                while engine.propose(end.clone()).await.is_err() {
-                    tokio::time::sleep(backoff.next_delay()).await;
-                }
-                return;
-            }
-            tokio::time::sleep(backoff.next_delay()).await;
-        }
-    }
-
     async fn report(&self, result: &Result<Backup>, is_final: bool) {
         let (BackupJob { target, name, kind, .. }, volume) = (self.job, &self.origin.volume_name);
         let what = match kind {
@@ -120,37 +127,7 @@ impl Upload<'_> {
         let (backups, job) = (&self.engine.backups, self.job);
         let _turn = backups.uploads.wait(job.target.as_str()).await;
         backups.compare_lines(self.origin.volume, &job.target).await?;
-        let (volume, snapshot) = {
-            let catalogue = backups.cluster.catalogue();
-            (
-                catalogue.volume(self.origin.volume).map(|it| (it.clone(), it.backup_history())),
-                catalogue.snapshot(self.origin.snapshot).map(|it| (it.clone(), it.position())),
-            )
-        };
-        let (Some((volume, history)), Some((snapshot, position))) = (volume, snapshot) else {
-            return Err(Error::Volume("the snapshot was lost; delete this backup".to_owned()));
-        };
-        let (purpose, taken_ms) = match &job.kind {
-            BackupKind::Manual => (Purpose::Manual, snapshot.label.created_ms),
-            BackupKind::Scheduled(_) => {
-                (retention::purpose(&volume, job), snapshot.label.created_ms)
-            }
-            BackupKind::Base => (Purpose::Base, job.started_ms),
-        };
-        let backup = Backup {
-            id: job.id,
-            name: job.name.to_string(),
-            purpose,
-            group: job.group.iter().map(ToString::to_string).collect(),
-            snapshot: snapshot.id,
-            history,
-            lsn: position.unwrap_or(0),
-            taken_ms,
-            completed_ms: 0,
-            deleted_ms: None,
-            size_bytes: snapshot.size_bytes,
-            contents: Contents::default(),
-        };
+        let (volume, backup) = plan_backup(&backups.cluster.catalogue(), &self.origin, job)?;
         let mut new = NewBackup {
             backup,
             owner: backups.owner(volume.id),
@@ -188,6 +165,39 @@ impl Upload<'_> {
         backups.record_listing(&job.target, repository.id()).await;
         expired.map(|()| backup)
     }
+}
+
+/// The volume whose snapshot `job` uploads, and the backup's record before it has contents.
+fn plan_backup(
+    catalogue: &Catalogue,
+    origin: &CloneOrigin,
+    job: &BackupJob,
+) -> Result<(Volume, Backup)> {
+    let Some((volume, snapshot)) =
+        catalogue.volume(origin.volume).zip(catalogue.snapshot(origin.snapshot))
+    else {
+        return Err(Error::Volume("the snapshot was lost; delete this backup".to_owned()));
+    };
+    let (purpose, taken_ms) = match &job.kind {
+        BackupKind::Manual => (Purpose::Manual, snapshot.label.created_ms),
+        BackupKind::Scheduled(_) => (retention::purpose(volume, job), snapshot.label.created_ms),
+        BackupKind::Base => (Purpose::Base, job.started_ms),
+    };
+    let backup = Backup {
+        id: job.id,
+        name: job.name.to_string(),
+        purpose,
+        group: job.group.iter().map(ToString::to_string).collect(),
+        snapshot: snapshot.id,
+        history: volume.backup_history(),
+        lsn: snapshot.position().unwrap_or(0),
+        taken_ms,
+        completed_ms: 0,
+        deleted_ms: None,
+        size_bytes: snapshot.size_bytes,
+        contents: Contents::default(),
+    };
+    Ok((volume.clone(), backup))
 }
 
 fn not_compared(cause: SnapshotCallError) -> Error {

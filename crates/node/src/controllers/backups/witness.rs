@@ -1,7 +1,10 @@
 //! Records what this node's readers and writers observe in the cluster's stored volumes.
 
 use super::{Backups, lines, listings};
-use crate::cluster::Cluster;
+use crate::cluster::{
+    Cluster,
+    runner::{Controller, Next, Schedule},
+};
 use holdfast_backup::{Owner, Promotion, Root, Seen, Witness};
 use holdfast_meta::{BackupCheck, BackupListing, Catalogue, TargetName, Volume};
 use holdfast_types::VolumeId;
@@ -32,7 +35,7 @@ pub(super) struct Observations {
     seen: Mutex<BTreeMap<Key, (String, Seen)>>,
     /// Likewise for the listing of the newest root.
     pub(super) listings: Mutex<BTreeMap<Key, (String, BackupListing)>>,
-    has_news: Notify,
+    has_news: Arc<Notify>,
     /// What the comparisons of lines remember, and the number of a root that the leader has compared.
     pub(super) lines: Mutex<BTreeMap<Key, lines::Memory>>,
     pub(super) compared: Mutex<BTreeMap<Key, u64>>,
@@ -162,11 +165,16 @@ impl Witness for TargetWitness {
     }
 }
 
-/// Copies what the node has seen to the catalogue, until it is dropped.
-pub(super) async fn run(backups: &Backups) {
-    let observations = &backups.targets.observations;
-    loop {
-        let _ = tokio::time::timeout(RETRY_INTERVAL, observations.has_news.notified()).await;
+/// Copies what the node has seen to the catalogue.
+pub(crate) struct WitnessReports(pub(crate) Backups);
+
+impl Controller for WitnessReports {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(RETRY_INTERVAL).or_on_signal(&self.0.targets.observations.has_news)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (backups, observations) = (&self.0, &self.0.targets.observations);
         let (catalogue, mut news) = (backups.cluster.catalogue(), Vec::new());
         observations.seen.lock().retain(|key @ (target, id), (url, seen)| {
             let is_current = catalogue.backup_target(target).is_ok_and(|it| it.url == *url);
@@ -188,5 +196,6 @@ pub(super) async fn run(backups: &Backups) {
         for (target, repository) in listed {
             backups.record_listing(&target, repository).await;
         }
+        Next::Idle
     }
 }

@@ -1,17 +1,20 @@
-//! The reconciler's loop, which chooses the volumes to examine: those that have changed in the
+//! The reconciler's controller, which chooses the volumes to examine: those that have changed in the
 //! catalogue, those with unfinished work, and now and then all of this node's (ADR 0047).
 
 use super::Reconciler;
 use crate::{
     NodeError,
-    cluster::work::Work,
+    cluster::{
+        runner::{self, Controller, Next, Schedule},
+        work::Work,
+    },
     controllers::{
         changes::{ChangeTracker, Pass},
         registration::{await_engines_if_moved, declare_tags, register},
     },
 };
 use holdfast_engine::runtime::ShardStatus;
-use holdfast_meta::{Catalogue, LifecyclePhase, ReplicaMember};
+use holdfast_meta::{Catalogue, Incarnation, LifecyclePhase, ReplicaMember};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{DiskId, NodeId, StripeId, VolumeId};
 use std::{
@@ -24,68 +27,90 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The volumes in one status call, which bounds the time for which the call delays the shard's I/O.
 const BATCH_VOLUMES: usize = 64;
 
+struct Passes {
+    reconciler: Reconciler,
+    tracker: ChangeTracker,
+    /// The disks of the last pass, and whether each had failed.
+    disks: Vec<(DiskId, bool)>,
+    gap: Incarnation,
+    unfinished: BTreeSet<StripeId>,
+    retry_at: Instant,
+}
+
+impl Controller for Passes {
+    fn schedule(&self) -> Schedule {
+        let cluster = &self.reconciler.cluster;
+        Schedule::on_change(cluster.meta.catalogue()).or_on_change(cluster.shard.changes())
+    }
+
+    async fn pass(&mut self) -> Next {
+        self.reconcile().await.map_or_else(Next::from, |()| Next::by(self.retry_at))
+    }
+}
+
+impl Passes {
+    async fn reconcile(&mut self) -> Result<(), NodeError> {
+        let Self { reconciler, tracker, disks, gap, unfinished, retry_at } = self;
+        let cluster = &reconciler.cluster.clone();
+        let (catalogue, now) = (cluster.catalogue(), Instant::now());
+        if register(cluster, &reconciler.disks).await? {
+            reconciler.registered.send_if_modified(|it| !std::mem::replace(it, true));
+        }
+        let status = reconciler.status_of(&[]).await?;
+        if let Err(error) = cluster.check_opened_disks(&status).await {
+            tracing::debug!(%error, "cannot check a disk for a rollback yet");
+        }
+        let open: Vec<_> = status.disks.iter().map(|it| (it.disk, it.failure.is_some())).collect();
+        if open != *disks {
+            *disks = open;
+            tracker.invalidate();
+        }
+        let last_gap = catalogue.last_gap(cluster.meta.status().incarnation);
+        if std::mem::replace(gap, last_gap) != last_gap {
+            reconciler.reported_labels.clear();
+            reconciler.searched.clear();
+            tracker.invalidate();
+        }
+        let mut stripes = match tracker.next(&catalogue, now) {
+            Pass::Full => {
+                cluster.close_departed();
+                reconciler.forget_unlisted(&catalogue);
+                let all = reconciler.local_stripes(&catalogue).await?;
+                reconciler
+                    .release_origins(&catalogue)
+                    .await
+                    .map_err(|_| NodeError::shard_gone())?;
+                tracker.resynced(all.len(), now);
+                cluster.work.add(Work::Resync, all.len());
+                all
+            }
+            Pass::Changed(changed) => {
+                cluster.work.add(Work::Reconcile, changed.len());
+                changed.into_iter().flat_map(VolumeId::stripes).collect()
+            }
+        };
+        if now >= *retry_at {
+            cluster.work.add(Work::Reconcile, unfinished.len());
+            stripes.append(unfinished);
+            *retry_at = now + RETRY_INTERVAL;
+        }
+        reconciler.run_pass(&catalogue, &Vec::from_iter(stripes), unfinished).await?;
+        declare_tags(cluster, &reconciler.placement).await;
+        Ok(())
+    }
+}
+
 impl Reconciler {
     /// Runs until it is dropped.
     ///
     /// # Errors
     /// The node cannot be part of the cluster (any more).
-    pub(crate) async fn run(mut self) -> Result<(), NodeError> {
+    pub(crate) async fn run(self) -> Result<(), NodeError> {
         await_engines_if_moved(&self.cluster).await;
-        let mut catalogues = self.cluster.meta.catalogue();
-        let mut shard_changes = self.cluster.shard.changes();
-        let (mut tracker, mut disks) = (ChangeTracker::default(), Vec::new());
-        let (mut unfinished, mut retry_at) = (BTreeSet::new(), Instant::now());
-        let mut gap = self.cluster.last_gap();
-        loop {
-            let (catalogue, now) = (catalogues.borrow_and_update().clone(), Instant::now());
-            shard_changes.mark_unchanged();
-            if register(&self.cluster, &self.disks).await? {
-                self.registered.send_if_modified(|registered| !std::mem::replace(registered, true));
-            }
-            let status = self.status_of(&[]).await?;
-            if let Err(error) = self.cluster.check_opened_disks(&status).await {
-                tracing::debug!(%error, "cannot check a disk for a rollback yet");
-            }
-            let open: Vec<_> =
-                status.disks.iter().map(|it| (it.disk, it.failure.is_some())).collect();
-            if open != disks {
-                disks = open;
-                tracker.invalidate();
-            }
-            let last_gap = catalogue.last_gap(self.cluster.meta.status().incarnation);
-            if std::mem::replace(&mut gap, last_gap) != last_gap {
-                self.reported_labels.clear();
-                self.searched.clear();
-                tracker.invalidate();
-            }
-            let mut stripes = match tracker.next(&catalogue, now) {
-                Pass::Full => {
-                    self.cluster.close_departed();
-                    self.forget_unlisted(&catalogue);
-                    let all = self.local_stripes(&catalogue).await?;
-                    self.release_origins(&catalogue).await.map_err(|_| NodeError::shard_gone())?;
-                    tracker.resynced(all.len(), now);
-                    self.cluster.work.add(Work::Resync, all.len());
-                    all
-                }
-                Pass::Changed(changed) => {
-                    self.cluster.work.add(Work::Reconcile, changed.len());
-                    changed.into_iter().flat_map(VolumeId::stripes).collect()
-                }
-            };
-            if now >= retry_at {
-                self.cluster.work.add(Work::Reconcile, unfinished.len());
-                stripes.append(&mut unfinished);
-                retry_at = now + RETRY_INTERVAL;
-            }
-            self.run_pass(&catalogue, &Vec::from_iter(stripes), &mut unfinished).await?;
-            declare_tags(&self.cluster, &self.placement).await;
-            tokio::select! {
-                changed = catalogues.changed() => if changed.is_err() { return Ok(()) },
-                changed = shard_changes.changed() => if changed.is_err() { return Err(NodeError::shard_gone()) },
-                () = tokio::time::sleep_until(retry_at.into()) => {}
-            }
-        }
+        let (tracker, disks, unfinished) = Default::default();
+        let (gap, retry_at) = (self.cluster.last_gap(), Instant::now());
+        let passes = Passes { reconciler: self, tracker, disks, gap, unfinished, retry_at };
+        runner::run(passes).await.map_or(Ok(()), Err)
     }
 
     /// Reconciles `volumes`, and records which of them need another pass.

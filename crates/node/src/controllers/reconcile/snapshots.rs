@@ -1,7 +1,7 @@
 //! The reconciler's work for clones and snapshots.
 
 use super::Reconciler;
-use crate::cluster::PROPOSE_MAX;
+use crate::cluster::{PROPOSE_MAX, runner::Retry};
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, LabelReport, LifecyclePhase, ProposeError, ReplicaLabel,
@@ -9,9 +9,8 @@ use holdfast_meta::{
 };
 use holdfast_replica::NewVolume;
 use holdfast_replica::VolumeReport;
-use holdfast_types::{Backoff, DiskId, ReplicaId, SnapshotId};
+use holdfast_types::{DiskId, ReplicaId, SnapshotId};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// How long one attempt to create a clone waits for the disk to apply a new snapshot.
 const ORIGIN_WAIT: Duration = Duration::from_secs(5);
@@ -36,17 +35,16 @@ impl Reconciler {
             catalogue.stripe(stripe).and_then(|it| ReplicaLabel::of(&catalogue, it, incarnation));
         let label = label.map(|it| it.to_bytes()).unwrap_or_default();
         self.heal(replica, async move {
-            let (began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_MAX));
+            let mut retry = Retry::backoff(RETRY_FIRST, RETRY_MAX).within(ORIGIN_WAIT);
             while let Err(error) = cluster.shard.create_clone(disk, new.clone(), origin, read_only, label[..].into()).await {
                 // A short backup can end, and release its snapshot, without this replica.
                 if cluster.volume(stripe.volume()).is_none_or(|it| it.phase != LifecyclePhase::Active) {
                     return;
                 }
-                if began.elapsed() > ORIGIN_WAIT {
+                if !retry.again().await {
                     tracing::warn!(volume = %stripe, %origin, %disk, %error, "cannot create the replica of a clone yet");
                     return;
                 }
-                sleep(backoff.next_delay()).await;
             }
             tracing::info!(volume = %stripe, %replica, %origin, %disk, "replica cloned");
             // If this fails, the next pass finds the replica and reports it.

@@ -1,9 +1,11 @@
 //! Tests and fixtures that need neither a metadata group nor a shard.
 
 use super::*;
-use holdfast_meta::{DiskSpec, NodeSpec, ReplicaMember as Copy};
+use holdfast_meta::{
+    Access, DiskSpec, NodeSpec, ReplicaMember as Copy, SnapshotChange, SnapshotLabel, SnapshotPart,
+};
 use holdfast_types::VolumeId;
-use holdfast_types::{HistoryId, NodeId};
+use holdfast_types::{HistoryId, Lsn, NodeId, SnapshotId};
 
 pub(crate) const VOLUME: VolumeId = VolumeId::from_u128(1);
 
@@ -44,6 +46,29 @@ pub(crate) fn one_volume() -> Catalogue {
         replicas: 3,
         min_replicas: 1,
     }));
+    catalogue
+}
+
+/// Stores the intent of the snapshot with the id `n`.
+pub(crate) fn begin_snapshot(catalogue: &mut Catalogue, n: u128, name: Option<&str>) {
+    let label = SnapshotLabel { name: name.map(|it| it.parse().unwrap()), ..Default::default() };
+    let part = SnapshotPart { id: SnapshotId::from_u128(n), volume: VOLUME, engine: copy(1).node };
+    catalogue
+        .apply(&Command::Snapshot(SnapshotChange::Begin { label, parts: vec![part] }))
+        .unwrap();
+}
+
+/// Adds a finished snapshot whose id and LSN are `n`.
+pub(crate) fn take_snapshot(catalogue: &mut Catalogue, n: u128, name: Option<&str>) {
+    begin_snapshot(catalogue, n, name);
+    let finish = SnapshotChange::Finish(vec![(SnapshotId::from_u128(n), Lsn::new(n as u64))]);
+    catalogue.apply(&Command::Snapshot(finish)).unwrap();
+}
+
+/// [`one_volume`], attached to the first node.
+pub(crate) fn attached_volume() -> Catalogue {
+    let (mut catalogue, access) = (one_volume(), Access::Unnumbered { read_only: false });
+    catalogue.apply(&Command::Attach { volume: VOLUME, node: copy(1).node, access }).unwrap();
     catalogue
 }
 

@@ -1,9 +1,13 @@
 //! Compares a volume's replicas online, by sending the requests of a [`Walk`] to their nodes. If a
 //! replica cannot be read to the end, the result is incomplete, never identical.
 
-use crate::cluster::hung::unless_hung;
 use crate::{
-    cluster::{Cluster, name_of},
+    cluster::{
+        Cluster,
+        hung::unless_hung,
+        name_of,
+        runner::{self, Controller, Next, Schedule},
+    },
     peer::{
         PeerQuery, PeerResponse, QueryError, ReplicaReport, SlotChecksums, SnapshotQuery,
         SnapshotResponse,
@@ -88,19 +92,25 @@ impl ComparedReplica {
         }
     }
 
-    /// Renews the hold on the replica until the future is dropped.
-    async fn renew(self) {
-        loop {
-            tokio::time::sleep(HOLD_RENEW_INTERVAL).await;
-            // If the hold has expired, the next read reports that.
-            self.query(WalkRequest::Hold).await;
-        }
-    }
-
     async fn release(self) {
         let (stripe, replica) = (self.stripe, self.replica);
         // If the node is unreachable, the hold expires on its own.
         let _ = self.ask(PeerQuery::Release { volume: stripe, replica }, QUERY_TIMEOUT).await;
+    }
+}
+
+/// Renews the hold on a replica.
+struct Renewal(ComparedReplica);
+
+impl Controller for Renewal {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(HOLD_RENEW_INTERVAL)
+    }
+
+    async fn pass(&mut self) -> Next {
+        // If the hold has expired, the next read reports that.
+        self.0.query(WalkRequest::Hold).await;
+        Next::Idle
     }
 }
 
@@ -144,14 +154,38 @@ async fn drive(
     cluster: &Cluster,
     stripe: StripeRef<'_>,
     copies: &[ComparedReplica],
-    mut walk: Walk,
+    walk: Walk,
 ) -> WalkResult {
-    let held = if walk.holds() { copies } else { &[] };
-    let began = Instant::now();
-    let now_ms = || began.elapsed().as_millis() as u64;
-    let mut renewing = JoinSet::new();
-    let renewals: Vec<_> = held.iter().map(|copy| renewing.spawn(copy.clone().renew())).collect();
-    let walked = loop {
+    let (held, mut renewing) = (if walk.holds() { copies } else { &[] }, JoinSet::new());
+    let renewals = held.iter().map(|it| renewing.spawn(runner::run(Renewal(it.clone())))).collect();
+    let (began, walked) = (Instant::now(), WalkResult::default());
+    let mut walker = Walker { cluster, stripe, copies, walk, renewals, began, walked };
+    runner::drive(&mut walker).await;
+    drop(renewing);
+    let releasing: JoinSet<()> = held.iter().cloned().map(ComparedReplica::release).collect();
+    releasing.join_all().await;
+    walker.walked
+}
+
+/// Each pass performs one step of a walk.
+struct Walker<'a> {
+    cluster: &'a Cluster,
+    stripe: StripeRef<'a>,
+    copies: &'a [ComparedReplica],
+    walk: Walk,
+    renewals: Vec<AbortHandle>,
+    began: Instant,
+    walked: WalkResult,
+}
+
+impl Controller for Walker<'_> {
+    fn schedule(&self) -> Schedule {
+        Schedule::at_once()
+    }
+
+    async fn pass(&mut self) -> Next {
+        let Self { cluster, stripe, copies, walk, renewals, began, walked } = self;
+        let now_ms = || began.elapsed().as_millis() as u64;
         let step = walk.step(now_ms());
         walk.given_up().filter_map(|index| renewals.get(index)).for_each(AbortHandle::abort);
         match step {
@@ -165,15 +199,15 @@ async fn drive(
                     walk.answered(index, answer);
                 }
             }
-            WalkStep::AskEngine => walk.committed(committed(cluster, stripe).await, now_ms()),
-            WalkStep::Pause(ms) => tokio::time::sleep(Duration::from_millis(ms)).await,
-            WalkStep::Done(walked) => break walked,
+            WalkStep::AskEngine => walk.committed(committed(cluster, *stripe).await, now_ms()),
+            WalkStep::Pause(ms) => return Next::After(Duration::from_millis(ms)),
+            WalkStep::Done(result) => {
+                *walked = result;
+                return Next::Stop;
+            }
         }
-    };
-    drop(renewing);
-    let releasing: JoinSet<()> = held.iter().cloned().map(ComparedReplica::release).collect();
-    releasing.join_all().await;
-    walked
+        Next::NOW
+    }
 }
 
 pub(crate) fn copies(cluster: &Cluster, stripe: StripeRef<'_>) -> Vec<ComparedReplica> {

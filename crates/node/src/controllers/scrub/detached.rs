@@ -1,11 +1,11 @@
 //! Scrubs detached stripes. The node of the first replica does this without an engine. An engine is
 //! started only to repair a block or to catch up a lagging replica.
 
-use crate::cluster::Cluster;
+use super::Interruption;
+use crate::cluster::{Cluster, runner::Retry};
 use holdfast_meta::{Catalogue, Command, LifecyclePhase, StripeRef};
 use holdfast_types::{BlockNo, NodeId, StripeId};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// The timeout for an engine to fence the replicas and wait for earlier leases to expire.
 const SERVED_MAX: Duration = Duration::from_secs(20);
@@ -31,29 +31,37 @@ pub(super) fn volumes(catalogue: &Catalogue, me: NodeId) -> impl Iterator<Item =
 /// Requests a repair of `bad`, and starts a maintenance engine if necessary. Returns whether an
 /// engine accepted the request.
 pub(super) async fn repair_blocks(cluster: &Cluster, stripe: StripeId, bad: Vec<BlockNo>) -> bool {
-    let began = Instant::now();
-    loop {
+    let mut poll = Retry::every(POLL_INTERVAL).within(SERVED_MAX);
+    while poll.next().await {
         if matches!(cluster.shard.repair(stripe, bad.clone()).await, Ok(true)) {
             return true;
         }
-        let catalogue = cluster.catalogue();
-        let Some(known) = catalogue.volume(stripe.volume()) else { return false };
-        match catalogue.engine_node(known) {
-            // The engine's node now scrubs the volume, and will find the bad blocks.
-            Some(node) if node != cluster.me.id => return false,
-            Some(_) => {}
-            None => {
-                // The repair controller ends the maintenance attach when no work remains.
-                let (epoch, node) = (known.epoch, Some(cluster.me.id));
-                let attach = Command::MaintenanceAttach { volume: known.id, epoch, node };
-                if cluster.propose(attach).await.is_err() {
-                    return false;
-                }
-            }
+        let Ok(attach) = plan_engine(&cluster.catalogue(), stripe, cluster.me.id) else { break };
+        if let Some(attach) = attach
+            && cluster.propose(attach).await.is_err()
+        {
+            break;
         }
-        if began.elapsed() > SERVED_MAX {
-            return false;
-        }
-        sleep(POLL_INTERVAL).await;
+    }
+    false
+}
+
+/// The command that gives a stripe an engine on this node, unless one is starting already.
+fn plan_engine(
+    catalogue: &Catalogue,
+    stripe: StripeId,
+    me: NodeId,
+) -> Result<Option<Command>, Interruption> {
+    let volume = catalogue.volume(stripe.volume()).ok_or(Interruption::Deleted)?;
+    match catalogue.engine_node(volume) {
+        // The engine's node now scrubs the volume, and will find the bad blocks.
+        Some(node) if node != me => Err(Interruption::Moved),
+        Some(_) => Ok(None),
+        // The repair controller ends the maintenance attach when no work remains.
+        None => Ok(Some(Command::MaintenanceAttach {
+            volume: volume.id,
+            epoch: volume.epoch,
+            node: Some(me),
+        })),
     }
 }

@@ -4,15 +4,14 @@
 //! catalogue applies [`SnapshotChange::Abandon`] only to provisional ones.
 
 use super::{leftovers::LEFTOVER_AFTER, propose};
-use crate::cluster::Cluster;
+use crate::cluster::{
+    Cluster,
+    runner::{Controller, Next, Retry, Schedule},
+};
 use holdfast_meta::{Catalogue, ProposeError, Snapshot, SnapshotChange};
 use holdfast_types::SnapshotId;
 use std::{sync::Arc, time::Duration};
-use tokio::{
-    sync::watch,
-    task::JoinSet,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 /// The pause between proposals, which fail at once on a leader with a metadata fault.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -24,20 +23,33 @@ pub(crate) async fn abandon(cluster: &Cluster, ids: Vec<SnapshotId>) {
     }
 }
 
-/// Runs until it is dropped. The leader removes what a stopped node has left.
-pub(crate) async fn run(cluster: Cluster) {
-    let mut tasks = JoinSet::new();
-    loop {
-        let added = tokio::select! {
-            added = cluster.unsettled_snapshots.take() => added,
-            Some(_) = tasks.join_next() => continue,
-        };
-        for ids in added {
-            let cluster = cluster.clone();
-            tasks.spawn(async move {
+/// Settles the snapshots for which the group has not answered. The leader removes what a stopped node
+/// has left.
+pub(crate) struct Abandoner {
+    cluster: Cluster,
+    tasks: JoinSet<()>,
+}
+
+impl Abandoner {
+    pub(crate) fn new(cluster: Cluster) -> Self {
+        Self { cluster, tasks: JoinSet::new() }
+    }
+}
+
+impl Controller for Abandoner {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_signal(&self.cluster.unsettled_snapshots.added)
+    }
+
+    async fn pass(&mut self) -> Next {
+        while self.tasks.try_join_next().is_some() {}
+        for ids in self.cluster.unsettled_snapshots.take() {
+            let cluster = self.cluster.clone();
+            self.tasks.spawn(async move {
                 settle(&ids, cluster.meta.catalogue(), |change| propose(&cluster, change)).await;
             });
         }
+        Next::Idle
     }
 }
 
@@ -47,8 +59,9 @@ async fn settle<F: Future<Output = Result<(), ProposeError>>>(
     propose: impl Fn(SnapshotChange) -> F,
 ) {
     let until_answered = || async {
+        let mut retry = Retry::every(RETRY_INTERVAL);
         while is_unanswered(&propose(SnapshotChange::Abandon(ids.to_vec())).await) {
-            sleep(RETRY_INTERVAL).await;
+            retry.again().await;
         }
     };
     until_answered().await;

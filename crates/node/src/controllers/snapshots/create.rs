@@ -3,25 +3,25 @@
 //! Any node can coordinate this, and can complete an intent that another node has stored, because
 //! an engine answers a repeated call with its first result.
 
+mod plan;
+
+pub(super) use plan::is_void;
+
 use super::{abandon::abandon, engine_nodes, propose};
 use crate::{
     clock::now,
-    cluster::{Cluster, RoomFacts, SnapshotCallError},
-    peer::NodeReport,
+    cluster::{Cluster, RoomFacts, SnapshotCallError, runner::Retry},
 };
-use holdfast_api::types::ReplicaState;
 use holdfast_engine::runtime::{PAUSE_MS_MAX, SnapshotAction, SnapshotError};
 use holdfast_meta::{
-    Catalogue, ProposeError, Rejected, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart,
-    SnapshotRejection, SnapshotStage, StripeRef, Volume, VolumeName, placement::Need,
+    ProposeError, Rejected, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart,
+    SnapshotRejection, Volume, VolumeName, placement::Need,
 };
 use holdfast_replica::{ClaimPurpose, REPLICAS_PER_DISK_MAX};
-use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, VolumeId};
+use holdfast_types::{Epoch, Lsn, SnapshotId, VolumeId};
+use plan::{Intent, Request};
 use std::{collections::BTreeSet, time::Duration};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use tokio::{task::JoinSet, time::Instant};
 
 /// An attempt ends when an engine is replaced, which an attach or a failover does once or twice.
 const ATTEMPTS_MAX: usize = 3;
@@ -94,15 +94,10 @@ async fn attempt(
     label: &SnapshotLabel,
 ) -> Result<Vec<SnapshotId>, CreateError> {
     let catalogue = cluster.catalogue();
-    let volume = |id: &VolumeId| catalogue.volume(*id).cloned().ok_or(Rejected::NoVolume(*id));
-    let volumes = ids.iter().map(volume).collect::<Result<Vec<_>, _>>()?;
-    let existing = existing(&catalogue, &volumes, label)?;
-    let snapshots: Vec<_> = existing.iter().map(|it| it.id).collect();
-    if existing.is_empty() {
-        volumes.iter().try_for_each(|volume| catalogue.check_new_snapshot(volume, label))?;
-    } else if existing.iter().all(|it| it.lsn().is_some()) {
-        return Ok(snapshots);
-    }
+    let (volumes, snapshots) = match plan::request(&catalogue, ids, label)? {
+        Request::Done(snapshots) => return Ok(snapshots),
+        Request::Take { volumes, begun } => (volumes, begun),
+    };
     if catalogue.trash().next().is_some() {
         await_nodes(cluster, ids).await?;
     }
@@ -143,13 +138,12 @@ async fn require_room_for_group(cluster: &Cluster, volumes: &[Volume]) -> Result
 /// Waits for the nodes that a snapshot needs. The trash may give way to a snapshot before its engine is
 /// called, which a failure cannot undo.
 async fn await_nodes(cluster: &Cluster, ids: &[VolumeId]) -> Result<(), CreateError> {
-    let deadline = Instant::now() + COMMIT_MAX;
+    let mut poll = Retry::every(RETRY_MAX).within(COMMIT_MAX);
     for id in ids {
         while let Err(error) = check_nodes(cluster, *id).await {
-            if Instant::now() >= deadline {
+            if !poll.again().await {
                 return Err(error);
             }
-            sleep(RETRY_MAX).await;
         }
     }
     Ok(())
@@ -162,40 +156,15 @@ async fn check_nodes(cluster: &Cluster, id: VolumeId) -> Result<(), CreateError>
         let report = cluster.volume_report(attached.node, id).await;
         let report =
             report.map_err(|cause| CreateError::Engine(volume.name.clone(), cause.into()))?;
-        let obstacle = volume.stripes().find_map(|it| engine_obstacle(&catalogue, it, &report));
-        return obstacle.map_or(Ok(()), |it| Err(CreateError::NotServing(volume.name.clone(), it)));
+        return plan::check_engine(&catalogue, volume, &report);
     }
-    for stripe in volume.stripes() {
-        let (minimum, mut running) = (catalogue.minimum_in_force(stripe), 0);
-        for copy in stripe.set.all() {
-            running += u8::from(
-                copy.node == cluster.me.id || cluster.silent_ms(copy.node).await.is_none(),
-            );
-        }
-        // A rebuild may still give the set its minimum.
-        if running < minimum && usize::from(running) < stripe.set.all().count() {
-            return Err(CreateError::BelowMinimum(volume.name.clone(), minimum));
+    let mut silent = BTreeSet::new();
+    for node in BTreeSet::from_iter(volume.copies().map(|it| it.node)) {
+        if node != cluster.me.id && cluster.silent_ms(node).await.is_some() {
+            silent.insert(node);
         }
     }
-    Ok(())
-}
-
-/// Why the stripe's engine could not commit a record now, according to the `report` of its node.
-fn engine_obstacle(
-    catalogue: &Catalogue,
-    stripe: StripeRef<'_>,
-    report: &NodeReport,
-) -> Option<String> {
-    let Some(engine) = report.engine(stripe.id).filter(|it| it.serving) else {
-        let reason = report.waiting.iter().find(|it| it.0.volume() == stripe.volume.id);
-        return Some(reason.map_or_else(|| "has not started".to_owned(), |it| it.1.to_string()));
-    };
-    let needed =
-        usize::from(catalogue.minimum_in_force(stripe)).max(stripe.set.members.len() / 2 + 1);
-    // A slow member still commits.
-    let states = engine.members.iter().map(|it| &it.state);
-    let in_sync = states.filter(|it| it.is_current() || **it == ReplicaState::Slow).count();
-    (in_sync < needed).then(|| format!("has {in_sync} replicas in sync, and needs {needed}"))
+    plan::check_minimum(&catalogue, volume, &silent)
 }
 
 /// Completes the intents in `snapshots`, or new ones if there are none.
@@ -214,27 +183,6 @@ async fn take(
         abandon(cluster, snapshots.clone()).await;
     }
     result.map(|()| snapshots)
-}
-
-/// The snapshots that an earlier request for the same name and volumes has created or begun.
-fn existing<'a>(
-    catalogue: &'a Catalogue,
-    volumes: &[Volume],
-    label: &SnapshotLabel,
-) -> Result<Vec<&'a Snapshot>, Rejected> {
-    let (Some(name), Some(first)) = (&label.name, volumes.first()) else { return Ok(Vec::new()) };
-    let (found, shown): (Vec<_>, _) = if label.group.is_some() {
-        let group = catalogue.group_by_name(name);
-        (group.into_iter().flat_map(|id| catalogue.group(id)).collect(), name.to_string())
-    } else {
-        let full_name = first.name.at(name);
-        (catalogue.snapshot_by_name(&full_name).into_iter().collect(), full_name.into())
-    };
-    let covered: BTreeSet<_> = found.iter().map(|it| it.volume).collect();
-    match found.is_empty() || covered == volumes.iter().map(|volume| volume.id).collect() {
-        true => Ok(found),
-        false => Err(SnapshotRejection::NameTaken(shown).into()),
-    }
 }
 
 /// Fails unless a quorum of each volume can store a snapshot record. A rejected record would block the log.
@@ -271,21 +219,14 @@ async fn begin(
 
 /// Has the engines log stored intents, and stores the LSNs.
 async fn complete(cluster: &Cluster, ids: &[SnapshotId]) -> Result<(), CreateError> {
-    let catalogue = cluster.catalogue();
-    let mut parts = Vec::new();
-    for &id in ids {
-        let snapshot = catalogue.snapshot(id).filter(|it| it.stage != SnapshotStage::Deleting);
-        let snapshot = snapshot.ok_or(Rejected::Snapshot(SnapshotRejection::NoSnapshot(id)))?;
-        // Any other stage means that a concurrent request has finished all the snapshots.
-        let SnapshotStage::Creating(epoch) = snapshot.stage else { return Ok(()) };
-        let has_clients = catalogue.volume(snapshot.volume).is_some_and(|it| it.attached.is_some());
-        parts.push(Part {
-            cluster: cluster.clone(),
-            snapshot: snapshot.clone(),
-            epoch,
-            has_clients,
-        });
-    }
+    let Some(intents) = plan::intents(&cluster.catalogue(), ids)? else { return Ok(()) };
+    let part = |Intent { snapshot, epoch, has_clients }| Part {
+        cluster: cluster.clone(),
+        snapshot,
+        epoch,
+        has_clients,
+    };
+    let parts = Vec::from_iter(intents.into_iter().map(part));
     let paused = parts.len() > 1;
     if paused && let Err(error) = pause(&parts).await {
         let resume =
@@ -388,7 +329,9 @@ impl Part {
         deadline: Instant,
     ) -> Result<Lsn, SnapshotCallError> {
         let (cluster, volume) = (&self.cluster, self.snapshot.volume);
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        // The last attempt needs time for its answer.
+        let limit = deadline.saturating_duration_since(Instant::now() + 2 * RETRY_MAX);
+        let mut retry = Retry::backoff(RETRY_FIRST, RETRY_MAX).within(limit);
         loop {
             let catalogue = cluster.catalogue();
             let node = catalogue.volume(volume).and_then(|it| catalogue.engine_node(it));
@@ -415,17 +358,9 @@ impl Part {
                         | SnapshotError::OtherEpoch(_)
                         | SnapshotError::Stopped,
                     ),
-                ) if Instant::now() + 2 * RETRY_MAX < deadline => sleep(backoff.next_delay()).await,
+                ) if retry.again().await => {}
                 result => return result.map(|point| point.lsn),
             }
         }
     }
-}
-
-/// Whether a snapshot must not be logged any more: it was deleted, or the engine of `epoch` has been
-/// replaced or detached. No later command would delete a record whose snapshot is forgotten.
-pub(super) fn is_void(catalogue: &Catalogue, id: SnapshotId, epoch: Epoch) -> bool {
-    let snapshot = catalogue.snapshot(id).filter(|it| it.stage != SnapshotStage::Deleting);
-    let volume = snapshot.and_then(|it| catalogue.volume(it.volume));
-    volume.is_none_or(|it| it.epoch > epoch || catalogue.engine_node(it).is_none())
 }

@@ -2,21 +2,23 @@
 
 use super::{
     local::{LocalEngine, StepError},
+    plan::{self, CheckStep, name_of},
     propose,
 };
-use crate::cluster::Cluster;
+use crate::cluster::{
+    Cluster,
+    runner::{self, Controller, Next, Schedule},
+};
 use holdfast_engine::revert::{self, RevertStep};
-use holdfast_meta::{Catalogue, Command, Inflow, SnapshotChange, Volume};
-use holdfast_reconcile::{AttachMode, SnapshotWork, check_commands, snapshot_work};
-use holdfast_types::{Backoff, Epoch, SnapshotId, VolumeId};
+use holdfast_meta::{Catalogue, SnapshotChange, Volume};
+use holdfast_reconcile::{AttachMode, SnapshotWork, snapshot_work};
+use holdfast_types::{Epoch, SnapshotId, VolumeId};
 use std::time::Duration;
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 
 /// The first and the longest pause after a step has failed.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// The maximum number of lost snapshots that one event names.
-const NAMED_MAX: usize = 10;
 
 /// Performs the snapshot work of the engine of `epoch`, and returns only if that engine has to be
 /// replaced. `touched` signals a change of the volume.
@@ -25,46 +27,48 @@ pub(crate) async fn follow(
     volume: VolumeId,
     epoch: Epoch,
     access: AttachMode,
-    mut touched: watch::Receiver<()>,
+    touched: watch::Receiver<()>,
 ) {
-    let mut worker = Worker { engine: LocalEngine { cluster, volume, epoch }, unreported: None };
-    let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
-    loop {
-        touched.mark_unchanged();
+    let engine = LocalEngine { cluster, volume, epoch };
+    runner::run(Worker { engine, access, touched, unreported: None }).await;
+}
+
+impl Controller for Worker<'_> {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_change(self.touched.clone()).with_backoff(RETRY_FIRST, RETRY_MAX)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let LocalEngine { cluster, volume, epoch } = self.engine;
         let catalogue = cluster.catalogue();
         // A maintenance attachment can end and restart before this node notices, so check whether a
         // snapshot is waiting for a newer epoch.
         let is_outdated = |it: &Volume| it.epoch == epoch && catalogue.awaits_next_engine(it);
-        if access == AttachMode::Maintenance && catalogue.volume(volume).is_some_and(is_outdated) {
-            return;
+        if self.access == AttachMode::Maintenance
+            && catalogue.volume(volume).is_some_and(is_outdated)
+        {
+            return Next::Stop;
         }
-        let work = snapshot_work(&catalogue, volume, epoch, access);
+        let work = snapshot_work(&catalogue, volume, epoch, self.access);
         let Some((work, held)) = work.zip(catalogue.volume(volume)) else {
-            // An idle task must not keep an old version of the catalogue alive.
-            drop(catalogue);
-            worker.unreported = None;
-            if touched.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-            continue;
+            self.unreported = None;
+            return Next::Idle;
         };
         let result = match work {
-            SnapshotWork::Check => worker.check(&catalogue, held).await,
-            SnapshotWork::Delete(snapshots) => worker.delete(snapshots).await,
-            SnapshotWork::Revert(snapshot) => worker.revert(&catalogue, held, snapshot).await,
+            SnapshotWork::Check => self.check(&catalogue, held).await,
+            SnapshotWork::Delete(snapshots) => self.delete(snapshots).await,
+            SnapshotWork::Revert(snapshot) => self.revert(&catalogue, held, snapshot).await,
         };
-        match result {
-            Ok(()) => backoff.reset(),
-            Err(error) => {
-                tracing::debug!(%volume, %error, "cannot carry out a snapshot operation yet");
-                sleep(backoff.next_delay()).await;
-            }
-        }
+        let Err(error) = result else { return Next::NOW };
+        tracing::debug!(%volume, %error, "cannot carry out a snapshot operation yet");
+        Next::Failed
     }
 }
 
 struct Worker<'a> {
     engine: LocalEngine<'a>,
+    access: AttachMode,
+    touched: watch::Receiver<()>,
     /// The target and the outcome of a revert whose report may or may not have been stored. Deciding
     /// again could revert a volume after its user was told that nothing changed.
     unreported: Option<(SnapshotId, bool)>,
@@ -150,47 +154,13 @@ impl Worker<'_> {
             .report_forgotten_snapshots(catalogue, volume.lowest_stripe(), held.whole())
             .await?;
         self.engine.reconcile_markers(volume, &held).await?;
-        for partial in &held.partial {
-            // An inflow deletes its own markers, also those that the step above has found.
-            if Inflow::from_marker(&partial.label).is_none() {
-                self.engine.delete(partial.id).await?;
-            }
-        }
-        for (stripe, held) in volume.id.stripes().zip(&held.stripes).skip(1) {
-            for command in check_commands(catalogue, stripe, self.engine.epoch, held) {
-                self.engine.cluster.propose(command).await?;
-            }
-        }
-        for command in
-            check_commands(catalogue, volume.id.first_stripe(), self.engine.epoch, held.whole())
-        {
-            self.engine.cluster.propose(command.clone()).await?;
-            let Command::Snapshot(SnapshotChange::Checked { found, lost, .. }) = command else {
-                continue;
-            };
-            if !lost.is_empty() {
-                let names: Vec<_> =
-                    lost.iter().take(NAMED_MAX).map(|id| name_of(catalogue, *id)).collect();
-                let more = if lost.len() > NAMED_MAX { " and others" } else { "" };
-                self.engine.cluster.events.record(format!(
-                    "volume {}: the recovered replicas do not have these snapshots, which are no \
-                     longer listed: {}{more}",
-                    volume.name,
-                    names.join(", ")
-                ));
-            }
-            if !found.is_empty() {
-                let (name, count) = (&volume.name, found.len());
-                self.engine.cluster.events.record(format!(
-                    "volume {name}: snapshots restored from its replicas: {count}"
-                ));
+        for step in plan::check_steps(catalogue, volume, self.engine.epoch, &held) {
+            match step {
+                CheckStep::Delete(id) => self.engine.delete(id).await?,
+                CheckStep::Propose(command) => drop(self.engine.cluster.propose(*command).await?),
+                CheckStep::Record(event) => self.engine.cluster.events.record(event),
             }
         }
         Ok(())
     }
-}
-
-fn name_of(catalogue: &Catalogue, snapshot: SnapshotId) -> String {
-    let name = catalogue.snapshot(snapshot).and_then(|it| it.label.name.as_ref());
-    name.map_or_else(|| snapshot.to_string(), ToString::to_string)
 }

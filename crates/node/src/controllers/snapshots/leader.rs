@@ -1,10 +1,11 @@
-//! The snapshot work of the metadata leader, which starts due schedules and looks for [`Leftovers`]
-//! once a second.
+//! Starts the schedules that are due, on the metadata leader.
 
-use super::leftovers::Leftovers;
 use crate::{
     clock::{now, now_s},
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        runner::{Controller, Jobs, Next, Schedule},
+    },
     controllers::schedules,
     peer::{Subject, TaskKind},
 };
@@ -15,7 +16,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::task::JoinSet;
 
 /// The number of scheduled snapshots that are created at the same time. Many are due at each full
 /// hour.
@@ -23,41 +23,59 @@ const RUNNING_MAX: usize = 16;
 /// The pause after a scheduled snapshot has failed, unless its interval is shorter.
 const RETRY_S: u64 = 60;
 
-/// Runs until it is dropped, and acts only while this node leads the metadata group.
-pub(crate) async fn run(cluster: Cluster) {
-    let mut leader = Leader::default();
-    loop {
-        let to_next_second =
-            Duration::from_secs(1) - Duration::from_nanos(now().subsec_nanos().into());
-        let ended = tokio::select! {
-            () = tokio::time::sleep(to_next_second) => None,
-            Some(Ok(ended)) = leader.tasks.join_next() => Some(ended),
-        };
-        if ended.is_none() {
-            let errors =
-                leader.failing.iter().map(|(id, (_, cause))| (Subject::Volume(*id), cause.clone()));
-            cluster.failures.set(TaskKind::Schedule, errors.collect());
-        }
-        if cluster.meta.status().leader != Some(cluster.me.id) {
-            // Running snapshots may finish, because the next leader asks for the same names.
-            leader.tasks.detach_all();
-            leader = Leader::default();
-            continue;
-        }
-        let catalogue = cluster.catalogue();
-        leader.set_time(now_s());
-        let seen = std::mem::replace(&mut leader.seen, catalogue.clone());
-        catalogue.changed_volumes(&seen).for_each(|volume| leader.plan(volume));
-        match ended {
-            Some((volume, result)) => leader.ended(&cluster, volume, result),
-            None => leader.leftovers.remove(&cluster, &catalogue).await,
-        }
-        leader.start_due(&cluster);
+pub(crate) struct Scheduler {
+    cluster: Cluster,
+    agenda: Agenda,
+    runs: Jobs<VolumeId, Result<(), schedules::ScheduleError>>,
+}
+
+impl Scheduler {
+    pub(crate) fn new(cluster: Cluster) -> Self {
+        Self { cluster, agenda: Agenda::default(), runs: Jobs::default() }
+    }
+
+    fn report_failures(&self) {
+        let failing = self.agenda.failing.iter();
+        let errors = failing.map(|(id, (_, cause))| (Subject::Volume(*id), cause.clone()));
+        self.cluster.failures.set(TaskKind::Schedule, errors.collect());
     }
 }
 
+impl Controller for Scheduler {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_signal(self.runs.ended()).on_leader(&self.cluster.leadership)
+    }
+
+    fn leadership_changed(&mut self, _: bool) {
+        // Running snapshots may finish, because the next leader asks for the same names.
+        self.runs.detach_all();
+        self.agenda = Agenda::default();
+        self.report_failures();
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (now_s, before_s) = (now_s(), self.agenda.now_s);
+        if now_s != before_s {
+            self.report_failures();
+        }
+        // The results come first, so that the catalogue includes the runs that have ended.
+        let ended = self.runs.collect();
+        self.agenda.follow(self.cluster.catalogue(), now_s);
+        for (volume, result) in ended {
+            let event = self.agenda.ended(volume, result.err().map(|it| it.to_string()));
+            event.into_iter().for_each(|it| self.cluster.events.record(it));
+        }
+        while let Some(volume) = self.agenda.start_next() {
+            let cluster = self.cluster.clone();
+            self.runs.start(volume, async move { schedules::run_due(&cluster, volume).await });
+        }
+        Next::Within(Duration::from_secs(1) - Duration::from_nanos(now().subsec_nanos().into()))
+    }
+}
+
+/// Decides which volume's schedules run next. It performs no I/O.
 #[derive(Default)]
-struct Leader {
+struct Agenda {
     seen: Arc<Catalogue>,
     /// The Unix time for which the queue is planned.
     now_s: u64,
@@ -66,13 +84,17 @@ struct Leader {
     due: BTreeMap<VolumeId, u64>,
     queue: BTreeSet<(u64, VolumeId)>,
     running: BTreeSet<VolumeId>,
-    tasks: JoinSet<(VolumeId, Result<(), schedules::ScheduleError>)>,
     /// When to try again and why, for the volumes whose last scheduled run has failed.
     failing: BTreeMap<VolumeId, (u64, String)>,
-    leftovers: Leftovers,
 }
 
-impl Leader {
+impl Agenda {
+    fn follow(&mut self, catalogue: Arc<Catalogue>, now_s: u64) {
+        self.set_time(now_s);
+        let seen = std::mem::replace(&mut self.seen, catalogue.clone());
+        catalogue.changed_volumes(&seen).for_each(|volume| self.plan(volume));
+    }
+
     /// Plans every volume again if the clock was set back, because its times may now lie far ahead.
     fn set_time(&mut self, now_s: u64) {
         if now_s < std::mem::replace(&mut self.now_s, now_s) {
@@ -106,46 +128,34 @@ impl Leader {
         }
     }
 
-    fn start_due(&mut self, cluster: &Cluster) {
-        while self.running.len() < RUNNING_MAX
-            && let Some(&(_, volume)) = self.queue.first().filter(|(due_s, _)| *due_s <= self.now_s)
-        {
-            self.queue.pop_first();
-            self.running.insert(volume);
-            let cluster = cluster.clone();
-            self.tasks.spawn(async move { (volume, schedules::run_due(&cluster, volume).await) });
+    fn start_next(&mut self) -> Option<VolumeId> {
+        let &(due_s, volume) = self.queue.first()?;
+        if due_s > self.now_s || self.running.len() >= RUNNING_MAX {
+            return None;
         }
+        self.queue.pop_first();
+        self.running.insert(volume);
+        Some(volume)
     }
 
-    fn ended(
-        &mut self,
-        cluster: &Cluster,
-        id: VolumeId,
-        result: Result<(), schedules::ScheduleError>,
-    ) {
+    /// Returns an event if the volume's schedules have begun or ceased to fail.
+    fn ended(&mut self, id: VolumeId, error: Option<String>) -> Option<String> {
         self.running.remove(&id);
         let was_failing = self.failing.remove(&id).is_some();
-        if let Some(volume) = self.seen.volume(id) {
+        let event = self.seen.volume(id).and_then(|volume| {
             let name = &volume.name;
-            match result {
-                Ok(()) if was_failing => {
-                    cluster.events.record(format!("volume {name}: its schedules succeed again"));
-                }
-                Ok(()) => {}
-                Err(error) => {
-                    let cause = error.to_string();
-                    let intervals = volume.all_schedules().map(|(_, it)| it.schedule.interval_s);
-                    self.failing.insert(
-                        id,
-                        (self.now_s + intervals.fold(RETRY_S, u64::min), cause.clone()),
-                    );
-                    if !was_failing {
-                        tracing::warn!(volume = %id, %name, cause, "a schedule failed");
-                        cluster.events.record(format!("volume {name}: {cause}"));
-                    }
-                }
-            }
-        }
+            let Some(cause) = error else {
+                return was_failing.then(|| format!("volume {name}: its schedules succeed again"));
+            };
+            let intervals = volume.all_schedules().map(|(_, it)| it.schedule.interval_s);
+            self.failing
+                .insert(id, (self.now_s + intervals.fold(RETRY_S, u64::min), cause.clone()));
+            (!was_failing).then(|| {
+                tracing::warn!(volume = %id, %name, cause, "a schedule failed");
+                format!("volume {name}: {cause}")
+            })
+        });
         self.plan(id);
+        event
     }
 }

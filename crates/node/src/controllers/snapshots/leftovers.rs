@@ -1,7 +1,10 @@
 //! Removes what crashed requests, failed steps and cluster recoveries have left in the catalogue.
 
 use super::create::is_void;
-use crate::cluster::{APPLY_MAX, Cluster};
+use crate::cluster::{
+    APPLY_MAX, Cluster,
+    runner::{Controller, Next, Schedule},
+};
 use holdfast_meta::{
     Catalogue, Command, ProposeError, Snapshot, SnapshotChange, SnapshotStage, Volume,
 };
@@ -11,6 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A provisional state is a leftover after this time. Only the wait for an apply pass takes longer.
 pub(super) const LEFTOVER_AFTER: Duration = Duration::from_secs(90);
 /// After a cluster recovery, a view may be confirmed this much later than its source volume. Both
@@ -19,7 +23,7 @@ const CONFIRMATION_LAG_MAX: Duration = Duration::from_secs(10);
 
 /// When this leader first saw each possible leftover.
 #[derive(Default)]
-pub(super) struct Leftovers {
+struct Leftovers {
     /// Provisional snapshots.
     snapshots: BTreeMap<SnapshotId, Instant>,
     /// Idle snapshot views, and deleted volumes whose revert has failed.
@@ -30,16 +34,42 @@ pub(super) struct Leftovers {
     views: BTreeMap<VolumeId, Instant>,
 }
 
-impl Leftovers {
-    pub(super) async fn remove(&mut self, cluster: &Cluster, catalogue: &Catalogue) {
-        for command in self.commands(catalogue, Instant::now()) {
-            // The catalogue rejects a command if its target is in use by now.
-            if !matches!(cluster.propose(command).await, Ok(_) | Err(ProposeError::Rejected(_))) {
-                return;
-            }
-        }
+/// Removes the leftovers, on the leader.
+pub(crate) struct Sweeper {
+    cluster: Cluster,
+    leftovers: Leftovers,
+}
+
+impl Sweeper {
+    pub(crate) fn new(cluster: Cluster) -> Self {
+        Self { cluster, leftovers: Leftovers::default() }
+    }
+}
+
+impl Controller for Sweeper {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(CHECK_INTERVAL).on_leader(&self.cluster.leadership)
     }
 
+    fn leadership_changed(&mut self, _: bool) {
+        self.leftovers = Leftovers::default();
+    }
+
+    async fn pass(&mut self) -> Next {
+        for command in self.leftovers.commands(&self.cluster.catalogue(), Instant::now()) {
+            // The catalogue rejects a command if its target is in use by now.
+            if !matches!(
+                self.cluster.propose(command).await,
+                Ok(_) | Err(ProposeError::Rejected(_))
+            ) {
+                return Next::Failed;
+            }
+        }
+        Next::Idle
+    }
+}
+
+impl Leftovers {
     fn commands(&mut self, catalogue: &Catalogue, now: Instant) -> Vec<Command> {
         let provisional = catalogue.provisional_snapshots().map(|it| it.id);
         let old = overdue(&mut self.snapshots, provisional, now, LEFTOVER_AFTER);
@@ -111,12 +141,11 @@ fn overdue<K: Ord + Copy>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controllers::reconcile::tests::{VOLUME, copy, one_volume};
-    use holdfast_meta::{
-        LifecyclePhase, NewClone, PlacementRules, ReplicaMember, SnapshotLabel, SnapshotPart,
-        VolumeName,
+    use crate::controllers::reconcile::tests::{
+        VOLUME, begin_snapshot as begin, copy, one_volume, take_snapshot as take,
     };
-    use holdfast_types::{Epoch, Lsn, ReplicaId};
+    use holdfast_meta::{LifecyclePhase, NewClone, PlacementRules, ReplicaMember, VolumeName};
+    use holdfast_types::{Epoch, ReplicaId};
 
     const VIEW: VolumeId = VolumeId::from_u128(2);
 
@@ -126,18 +155,6 @@ mod tests {
 
     fn apply(catalogue: &mut Catalogue, change: SnapshotChange) {
         catalogue.apply(&Command::Snapshot(change)).unwrap();
-    }
-
-    fn begin(catalogue: &mut Catalogue, n: u128, name: Option<&str>) {
-        let name = name.map(|name| name.parse().unwrap());
-        let label = SnapshotLabel { name, ..SnapshotLabel::default() };
-        let parts = vec![SnapshotPart { id: id(n), volume: VOLUME, engine: copy(1).node }];
-        apply(catalogue, SnapshotChange::Begin { label, parts });
-    }
-
-    fn take(catalogue: &mut Catalogue, n: u128, name: Option<&str>) {
-        begin(catalogue, n, name);
-        apply(catalogue, SnapshotChange::Finish(vec![(id(n), Lsn::new(n as u64))]));
     }
 
     fn abandon(n: u128) -> Command {

@@ -1,22 +1,21 @@
 //! Lists and changes the snapshots on a volume's replicas, through its engine on this node.
 
-use crate::cluster::{Cluster, SnapshotCallError};
+use super::plan::{self, FoundInflow, MarkersStep};
+use crate::cluster::{Cluster, SnapshotCallError, runner::Retry};
 use holdfast_engine::{
     revert::{self, RevertStep},
     runtime::{ShardGone, SnapshotAction, SnapshotError},
 };
 use holdfast_meta::{
-    BackupChange, Command, Inflow, InflowGuard, InflowStage, ProposeError, ReplicaMember,
-    StripeRef, Volume,
+    BackupChange, Command, Inflow, InflowGuard, ProposeError, ReplicaMember, StripeRef, Volume,
 };
-use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, StripeId, VolumeId};
+use holdfast_types::{Epoch, Lsn, SnapshotId, StripeId, VolumeId};
 use holdfast_wire::snapshot::SnapshotReport;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
-use tokio::time::{Instant, sleep};
 
 /// The wait for a replica to learn the engine's commit LSN, and the first and longest pause in it.
 const COMMIT_KNOWN_MAX: Duration = Duration::from_secs(5);
@@ -58,7 +57,7 @@ pub(crate) struct HeldSnapshots {
 }
 
 impl HeldSnapshots {
-    fn of(mut stripes: Vec<Vec<SnapshotReport>>) -> Self {
+    pub(super) fn of(mut stripes: Vec<Vec<SnapshotReport>>) -> Self {
         let held: BTreeSet<_> = stripes.iter().flatten().map(|it| it.id).collect();
         let are_marked = stripes.iter().map(|it| !markers(it).is_empty()).collect();
         let mut partial = BTreeMap::new();
@@ -164,8 +163,8 @@ impl LocalEngine<'_> {
         let status = self.cluster.shard.status_of(vec![id]).await?;
         let engine = status.volumes.iter().find(|it| (it.volume, it.epoch) == (id, self.epoch));
         let commit = engine.ok_or(SnapshotError::NoEngine)?.commit_lsn;
-        let (began, mut backoff) = (Instant::now(), Backoff::new(POLL_FIRST, POLL_MAX));
-        while began.elapsed() < COMMIT_KNOWN_MAX {
+        let mut poll = Retry::backoff(POLL_FIRST, POLL_MAX).within(COMMIT_KNOWN_MAX);
+        while poll.next().await {
             let volume = self.record()?;
             let stripe = volume.stripe(id).ok_or(SnapshotError::NoEngine)?;
             let mut members = stripe.set.members.clone();
@@ -180,7 +179,6 @@ impl LocalEngine<'_> {
                     return Ok(held);
                 }
             }
-            sleep(backoff.next_delay()).await;
         }
         Err(StepError::NoCurrentReplica)
     }
@@ -198,42 +196,34 @@ impl LocalEngine<'_> {
         volume: &Volume,
         snapshots: &HeldSnapshots,
     ) -> Result<bool, StepError> {
-        let (mut markers, partial) = (markers(snapshots.whole()), markers(&snapshots.partial));
-        // A stripe that was recovered from an older replica may be the only one with a marker.
-        let is_partial = markers.is_empty();
-        if volume.unfinished_inflow().is_none() {
-            markers.splice(..0, partial);
-        }
-        if volume.keeps_only_snapshots() {
-            for (id, _) in markers.drain(..) {
-                self.delete(id).await?;
+        let step = plan::markers_step(volume, snapshots);
+        let (name, volume, epoch) = (&volume.name, self.volume, self.epoch);
+        let (inflow, extent) = match step {
+            MarkersStep::Delete(ids) => {
+                for id in ids {
+                    self.delete(id).await?;
+                }
+                return Ok(false);
             }
-        }
-        let is_unknown =
-            |it: &Inflow| !volume.unfinished_inflow().is_some_and(|own| own.has_same_source(it));
-        let Some(inflow) = markers.pop().map(|(_, inflow)| inflow).filter(is_unknown) else {
-            return Ok(false);
+            MarkersStep::Report(inflow, extent) => (inflow, extent),
         };
         let event = format!(
-            "volume {}: its replicas were still copying from backup target {}, so the copy continues",
-            volume.name, inflow.target
+            "volume {name}: its replicas were still copying from backup target {}, so the copy continues",
+            inflow.target
         );
-        // A standby would overwrite the newer data of the other stripes, so the operator decides.
-        let is_doubtful = is_partial && matches!(inflow.stage, InflowStage::Standby { .. });
-        let (volume, epoch, inflow) = (self.volume, self.epoch, Box::new(inflow));
         let found = BackupChange::FindInflow { volume, epoch, inflow };
         self.cluster.propose(Command::Backup(found)).await?;
-        if is_doubtful {
-            let (from, to) = (InflowGuard::Marked, InflowGuard::Doubtful);
-            self.cluster
-                .propose(Command::Backup(BackupChange::SetGuard { volume, from, to }))
-                .await?;
-        } else {
-            if is_partial {
-                self.note_resumed().await?;
+        match extent {
+            FoundInflow::Doubtful => {
+                let (from, to) = (InflowGuard::Marked, InflowGuard::Doubtful);
+                let doubt = BackupChange::SetGuard { volume, from, to };
+                self.cluster.propose(Command::Backup(doubt)).await?;
+                return Ok(true);
             }
-            self.cluster.events.record(event);
+            FoundInflow::OnSomeStripes => self.note_resumed().await?,
+            FoundInflow::OnAllStripes => {}
         }
+        self.cluster.events.record(event);
         Ok(true)
     }
 

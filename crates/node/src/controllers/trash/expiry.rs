@@ -4,13 +4,17 @@
 //! storage node counts, so a new leader loses nothing. The leader stores the count for restarts.
 
 use super::{Evidence, Grounds, hearing::Hearing, purge};
-use crate::cluster::{Cluster, Reading};
+use crate::cluster::{
+    Cluster, Reading,
+    runner::{Controller, Next, Schedule},
+};
 use holdfast_meta::{
-    Command, ProposeError, TrashChange, TrashTerm, Volume,
+    Catalogue, Command, ProposeError, TrashChange, TrashTerm, Volume,
     repair_controller::trash::may_free_nothing,
 };
+use holdfast_types::{NodeId, VolumeId};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -20,57 +24,96 @@ const STORES_PER_TERM: u64 = 32;
 /// The most volumes in one command, which keeps it far below the size limit of a log entry.
 const BATCH_MAX: usize = 256;
 
-/// Runs until it is dropped.
-pub(crate) async fn run(cluster: Cluster) {
-    // For each stay, an age that it had reached at an instant.
-    let mut ages = BTreeMap::<_, (u64, Instant)>::new();
-    let mut hearing = Hearing::default();
-    loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        let (catalogue, before) = (cluster.catalogue(), std::mem::take(&mut ages));
-        let (date, mut due, mut unstored) = (cluster.clock.read(), Vec::new(), Vec::new());
-        for (volume, term) in catalogue.trash().filter_map(|it| Some((it, it.trash_term()?))) {
-            let stay = (volume.id, volume.trash_version);
-            let age = |(base_s, since): (u64, Instant)| base_s + since.elapsed().as_secs();
-            let own = before.get(&stay).copied().filter(|it| age(*it) >= term.aged_s);
-            let aged_s =
-                age(*ages.entry(stay).or_insert(own.unwrap_or((term.aged_s, Instant::now()))));
-            if has_ended(TrashTerm { aged_s, ..term }, date) {
-                due.push((volume, Evidence::Expiry));
-            } else if due.is_empty()
-                && catalogue.is_nearly_full()
-                && !may_free_nothing(&catalogue, volume.id)
-            {
-                due.push((volume, Evidence::CatalogueLimit));
-            } else if term.aged_s < term.keep_s
-                && aged_s > term.aged_s + term.keep_s / STORES_PER_TERM
-            {
-                unstored.push((volume.id, volume.trash_version, aged_s));
+pub(crate) struct Expiry {
+    cluster: Cluster,
+    ages: Ages,
+    hearing: Hearing,
+    leads: bool,
+}
+
+impl Expiry {
+    pub(crate) fn new(cluster: Cluster) -> Self {
+        Self { cluster, ages: Ages::default(), hearing: Hearing::default(), leads: false }
+    }
+}
+
+impl Controller for Expiry {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(CHECK_INTERVAL).in_either_role(&self.cluster.leadership)
+    }
+
+    fn leadership_changed(&mut self, leads: bool) {
+        self.leads = leads;
+    }
+
+    async fn pass(&mut self) -> Next {
+        let (cluster, catalogue) = (&self.cluster, self.cluster.catalogue());
+        let Plan { purges, unstored } =
+            self.ages.plan(&catalogue, cluster.clock.read(), Instant::now());
+        if !self.leads {
+            return Next::Idle;
+        }
+        let witnesses = purges.iter().flat_map(|it| &it.witnesses).copied().collect();
+        let heard = self.hearing.ask(cluster, witnesses).await;
+        // The next pass repeats whatever fails.
+        for Purge { volume, evidence, witnesses } in purges {
+            if witnesses.is_subset(&heard) {
+                let purged = purge(cluster, volume, Grounds(evidence)).await;
+                if !matches!(purged, Ok(()) | Err(ProposeError::Rejected(_))) {
+                    break;
+                }
             }
         }
-        if cluster.meta.status().leader != Some(cluster.me.id) {
-            continue;
-        }
-        let is_reverted = |volume: &Volume| may_free_nothing(&catalogue, volume.id);
-        let reverted = due.iter().filter(|(it, _)| is_reverted(it));
-        let nodes = reverted.flat_map(|(it, _)| it.copies()).map(|it| it.node);
-        let heard = hearing.ask(&cluster, nodes.collect()).await;
-        due.retain(|(it, _)| {
-            !is_reverted(it) || it.copies().all(|copy| heard.contains(&copy.node))
-        });
-        // The next round repeats whatever fails.
-        for (volume, evidence) in due {
-            if !matches!(
-                purge(&cluster, volume, Grounds(evidence)).await,
-                Ok(()) | Err(ProposeError::Rejected(_))
-            ) {
-                break;
-            }
-        }
-        unstored.truncate(BATCH_MAX);
         if !unstored.is_empty() {
             let _ = cluster.propose(Command::Trash(TrashChange::Age(unstored))).await;
         }
+        Next::Idle
+    }
+}
+
+/// For each stay in the trash, an age that it had reached at an instant.
+#[derive(Default)]
+struct Ages(BTreeMap<(VolumeId, u32), (u64, Instant)>);
+
+#[derive(Default)]
+struct Plan<'a> {
+    purges: Vec<Purge<'a>>,
+    /// The stays whose age the catalogue should store.
+    unstored: Vec<(VolumeId, u32, u64)>,
+}
+
+struct Purge<'a> {
+    volume: &'a Volume,
+    evidence: Evidence<'a>,
+    /// The nodes that must have been heard, because the purge reverts the volume's head.
+    witnesses: BTreeSet<NodeId>,
+}
+
+impl Ages {
+    fn plan<'a>(&mut self, catalogue: &'a Catalogue, date: Reading, now: Instant) -> Plan<'a> {
+        let (before, mut plan) = (std::mem::take(&mut self.0), Plan::default());
+        for (volume, term) in catalogue.trash().filter_map(|it| Some((it, it.trash_term()?))) {
+            let stay = (volume.id, volume.trash_version);
+            let age = |(base_s, since): (u64, Instant)| base_s + (now - since).as_secs();
+            let own = before.get(&stay).copied().filter(|it| age(*it) >= term.aged_s);
+            let aged_s = age(*self.0.entry(stay).or_insert(own.unwrap_or((term.aged_s, now))));
+            let is_reverted = || may_free_nothing(catalogue, volume.id);
+            let evidence = if has_ended(TrashTerm { aged_s, ..term }, date) {
+                Evidence::Expiry
+            } else if plan.purges.is_empty() && catalogue.is_nearly_full() && !is_reverted() {
+                Evidence::CatalogueLimit
+            } else {
+                if term.aged_s < term.keep_s && aged_s > term.aged_s + term.keep_s / STORES_PER_TERM
+                {
+                    plan.unstored.push((volume.id, volume.trash_version, aged_s));
+                }
+                continue;
+            };
+            let witnesses = volume.copies().filter(|_| is_reverted()).map(|it| it.node).collect();
+            plan.purges.push(Purge { volume, evidence, witnesses });
+        }
+        plan.unstored.truncate(BATCH_MAX);
+        plan
     }
 }
 

@@ -3,12 +3,14 @@
 //! The purge of a volume with snapshots reverts its head. If the catalogue has lost an undelete, that
 //! record would reach a returning replica before its label is read (ADR 0122).
 
-use crate::cluster::{Cluster, Scope};
+use crate::cluster::{
+    Cluster, Scope,
+    runner::{Controller, Next, Schedule},
+};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     time::{Duration, Instant},
 };
 
@@ -43,14 +45,26 @@ impl Unheard {
     }
 
     /// Asks the remaining nodes until all have been heard or removed.
-    pub(super) async fn follow(&self, cluster: &Cluster) -> Infallible {
-        let mut hearing = Hearing::default();
-        while !self.0.lock().is_empty() {
-            tokio::time::sleep(ASK_INTERVAL).await;
-            let heard = hearing.ask(cluster, self.nodes().into_iter().collect()).await;
-            let catalogue = cluster.catalogue();
-            self.0.lock().retain(|it| !heard.contains(it) && catalogue.node(*it).is_some());
-        }
-        std::future::pending().await
+    pub(super) fn roll_call<'a>(&'a self, cluster: &'a Cluster) -> impl Controller {
+        RollCall { cluster, unheard: self, hearing: Hearing::default() }
+    }
+}
+
+struct RollCall<'a> {
+    cluster: &'a Cluster,
+    unheard: &'a Unheard,
+    hearing: Hearing,
+}
+
+impl Controller for RollCall<'_> {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(ASK_INTERVAL)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let heard = self.hearing.ask(self.cluster, Vec::from_iter(self.unheard.nodes())).await;
+        let (catalogue, mut nodes) = (self.cluster.catalogue(), self.unheard.0.lock());
+        nodes.retain(|it| !heard.contains(it) && catalogue.node(*it).is_some());
+        if nodes.is_empty() { Next::Stop } else { Next::Idle }
     }
 }

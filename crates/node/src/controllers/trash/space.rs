@@ -9,7 +9,10 @@ use super::{
     purge,
 };
 use crate::{
-    cluster::{Cluster, RoomRequests, Scope},
+    cluster::{
+        Cluster, RoomRequests, Scope,
+        runner::{self, Controller, Next, Schedule},
+    },
     peer::Room,
     storage::space,
 };
@@ -35,30 +38,23 @@ const ALTERNATIVES_MAX: usize = 32;
 
 /// Runs until it is dropped, or the shards have stopped.
 pub(crate) async fn run(cluster: Cluster, limits: FillLimits) {
-    let unheard = Unheard::at_start(&cluster);
-    tokio::select! {
-        never = unheard.follow(&cluster) => match never {},
-        () = watch(cluster.clone(), limits, &unheard) => {}
-    }
+    let (unheard, (drives, spared)) = (&Unheard::at_start(&cluster), Default::default());
+    let watcher = Watcher { cluster: cluster.clone(), limits, unheard, drives, spared };
+    tokio::join!(runner::run(unheard.roll_call(&cluster)), runner::run(watcher));
 }
 
-async fn watch(cluster: Cluster, limits: FillLimits, unheard: &Unheard) {
-    let mut catalogues = cluster.meta.catalogue();
-    let (drives, spared) = Default::default();
-    let mut watcher = Watcher { cluster, limits, unheard, drives, spared };
-    loop {
-        let catalogue = catalogues.borrow_and_update().clone();
-        watcher.follow(&catalogue);
-        if watcher.drives.is_empty() {
-            drop(catalogue);
-            if catalogues.changed().await.is_err() {
-                return;
-            }
-        } else if watcher.check(&catalogue).await.is_ok() {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        } else {
-            return;
+impl Controller for Watcher<'_> {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_change(self.cluster.meta.catalogue())
+    }
+
+    async fn pass(&mut self) -> Next {
+        let catalogue = self.cluster.catalogue();
+        self.follow(&catalogue);
+        if self.drives.is_empty() {
+            return Next::Idle;
         }
+        self.check(&catalogue).await.map_or(Next::Stop, |()| Next::After(CHECK_INTERVAL))
     }
 }
 

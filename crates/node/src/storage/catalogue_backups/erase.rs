@@ -20,7 +20,7 @@ const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
 /// Erases the keys of deleted volumes from this node's copies of the catalogue.
 #[derive(Default)]
-pub(super) struct KeyEraser {
+pub(crate) struct KeyEraser {
     /// The volumes whose deletion is watched for; `None` before the copies were read.
     watched: Option<BTreeSet<VolumeId>>,
     has_failed: bool,
@@ -28,14 +28,14 @@ pub(super) struct KeyEraser {
 
 impl KeyEraser {
     /// Starts watching the encrypted volumes of an export that is about to be saved.
-    pub(super) fn note(&mut self, export: &CatalogueExport) {
+    pub(crate) fn note(&mut self, export: &CatalogueExport) {
         if let Some(watched) = &mut self.watched {
             watched.extend(export.catalogue().encrypted());
         }
     }
 
     /// Erases the keys of deleted volumes. Returns `false` if the pass must be retried soon.
-    pub(super) async fn run_pass(&mut self, meta: &MetaGroup, dir: &Path) -> bool {
+    pub(crate) async fn run_pass(&mut self, meta: &MetaGroup, dir: &Path) -> bool {
         let present: BTreeSet<_> = meta.catalogue().borrow().encrypted().collect();
         if self.watched.as_ref().is_some_and(|watched| watched.is_subset(&present)) {
             return true;

@@ -1,7 +1,10 @@
 //! Manages the markers of an inflow (a restore or standby). A marker is an internal snapshot that
 //! exists on the replicas for exactly as long as the inflow may write to them (ADR 0065).
 
-use super::Task;
+use super::{
+    Task,
+    plan::{self, Opening},
+};
 use crate::controllers::{
     backups::Engine,
     snapshots::local::{LocalEngine, StepError, markers},
@@ -50,30 +53,20 @@ impl Task<'_> {
         *self.markers.lock() =
             markers(&snapshots.partial).iter().chain(&found).map(|(id, _)| *id).collect();
         let is_partly_marked = snapshots.are_marked.contains(&true);
-        match from {
-            _ if !found.is_empty() => {}
-            InflowGuard::Marked | InflowGuard::Resumed
-                if is_partly_marked && !volume.is_standby() =>
-            {
-                if from == InflowGuard::Marked {
+        match plan::opening(from, volume.is_standby(), !found.is_empty(), is_partly_marked) {
+            Opening::Continue => {}
+            Opening::ContinueMarkedStripes { is_news } => {
+                if is_news {
                     replicas.note_resumed().await?;
                 }
                 let unmarked =
                     volume.id.stripes().zip(&snapshots.are_marked).filter(|(_, it)| !**it);
                 *self.finished.lock() = unmarked.map(|(id, _)| id.place()).collect();
             }
-            InflowGuard::Unmarked => self.mark(self.first_stage()).await?,
-            InflowGuard::Marked | InflowGuard::Released | InflowGuard::Resumed => {
-                return Ok(Start::Ended);
-            }
-            InflowGuard::Doubtful
-                if volume.is_standby()
-                    && !is_partly_marked
-                    && self.owned_root().await.is_some() =>
-            {
-                return Ok(Start::Ended);
-            }
-            InflowGuard::Doubtful => {
+            Opening::Mark => self.mark(self.first_stage()).await?,
+            Opening::Ended => return Ok(Start::Ended),
+            Opening::EndedIfOwner if self.owned_root().await.is_some() => return Ok(Start::Ended),
+            Opening::EndedIfOwner | Opening::AskOperator => {
                 return Err(Error::Volume(format!(
                     "after a recovery, the catalogue does not know whether this copy had ended; \
                      run `{}` if it had, and otherwise give --resume",

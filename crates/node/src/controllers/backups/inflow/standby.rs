@@ -3,22 +3,18 @@
 
 use super::{Task, markers::Start};
 use crate::{
-    clock::format_time,
-    controllers::backups::{
-        Engine, RETRY_FIRST, RETRY_MAX, inheritance, rollback, stored_settings, witness,
-    },
+    cluster::runner::Retry,
+    controllers::backups::{Engine, RETRY_FIRST, inheritance, rollback, stored_settings, witness},
 };
 use futures_util::future::BoxFuture;
 use holdfast_backup::{
     Blocks, Error, Follower, Held, Position, Repository, Result, Root, Seen, Standby,
 };
-use holdfast_meta::{BackupChange, Command, Inflow, InflowGuard, InflowStage, Volume};
-use holdfast_types::{Backoff, VolumeId};
+use holdfast_meta::{BackupChange, Command, Inflow, InflowGuard, InflowStage, TargetName, Volume};
+use holdfast_types::{Epoch, VolumeId};
 use std::{sync::Arc, time::Duration};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-/// How often a standby looks for the next log object.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the catalogue learns a standby's position in the log. The marker has the current one.
 const ADVANCE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a standby waits for its engine to grow.
@@ -67,78 +63,8 @@ impl Task<'_> {
         }
     }
 
-    /// Applies changes from the backup target until a promotion makes the standby the owner of the
-    /// backups. Returns their root object.
-    async fn follow(&self, repository: &Repository, follower: &mut Follower<'_>) -> Arc<Root> {
-        let (engine, mut touched) = (self.engine, self.touched.clone());
-        let me = engine.backups.owner(engine.volume);
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
-        let promote = |it: &Volume| {
-            matches!(it.inflow()?.stage, InflowStage::Standby { promote: true, .. }).then_some(())
-        };
-        let mut is_flushing = false;
-        loop {
-            let (was_ahead, was_misdated) = (follower.is_ahead(), follower.future_ms().is_some());
-            let is_promoted =
-                engine.backups.cluster.volume(engine.volume).and_then(|it| promote(&it)).is_some();
-            let step = async {
-                if !is_promoted {
-                    let is_bulk = follower.state().is_none() && !is_flushing;
-                    let _turn = if is_bulk {
-                        Some(engine.backups.downloads.wait(self.inflow.target.as_str()).await)
-                    } else {
-                        None
-                    };
-                    if follower.poll(me).await? {
-                        if is_flushing && self.is_marked {
-                            self.advance(stage(follower.stored())).await?;
-                        }
-                        return Ok(None);
-                    }
-                }
-                // The marker, an internal snapshot, is deleted before clients may write. While it
-                // exists, an interrupted promotion can safely resume.
-                if is_promoted || self.is_marked {
-                    self.take_over(repository, follower).await?;
-                }
-                repository.root().await.map(Some)
-            };
-            let step = self.check(step.await);
-            self.report(follower.stored());
-            if let Some(held) = follower.state().filter(|_| follower.is_ahead() && !was_ahead) {
-                engine.note(format!(
-                        "{} no longer has the state of {}, so the standby keeps it until a newer one arrives",
-                        self.inflow.target,
-                        format_time(held.time_ms)
-                    ));
-            }
-            if let Some(date_ms) = follower.future_ms().filter(|_| !was_misdated) {
-                engine.note(format!(
-                    "its newest state in {} is dated {}, which is in the future, so the standby \
-                     reports an older time; check the clocks of both clusters",
-                    self.inflow.target,
-                    format_time(date_ms)
-                ));
-            }
-            match step {
-                Some(Some(root)) => return root,
-                Some(None) => backoff.reset(),
-                None => {}
-            }
-            let pause = if step.is_some() { POLL_INTERVAL } else { backoff.next_delay() };
-            let newly_promoted = |it: &Volume| promote(it).filter(|()| !is_promoted);
-            is_flushing = tokio::select! {
-                _ = timeout(pause, engine.wait_for(&mut touched, newly_promoted)) => false,
-                () = self.transfer.flush.notified() => true,
-            };
-            if is_flushing {
-                follower.forget_root();
-            }
-        }
-    }
-
     /// Makes the standby the owner of the backups, and brings it to their newest state.
-    async fn take_over(
+    pub(super) async fn take_over(
         &self,
         repository: &Repository,
         follower: &mut Follower<'_>,
@@ -157,7 +83,7 @@ impl Task<'_> {
         result
     }
 
-    fn report(&self, held: Held) {
+    pub(super) fn report(&self, held: Held) {
         *self.transfer.time_ms.lock() = Some(held.time_ms).filter(|ms| *ms > 0);
     }
 
@@ -198,22 +124,32 @@ impl Task<'_> {
             })
             .await;
         }
-        let (end, how) = match root.map(|root| stored_settings(&root).protection_keep_s) {
-            Some(keep_s) => (
-                BackupChange::EndInflow { volume, epoch, keep_s },
-                format!("has taken over its backups in {target}"),
-            ),
-            None => (
-                BackupChange::PromoteLocally { volume, epoch, repository: VolumeId::random() },
-                format!("has not taken over its backups or its protection in {target}"),
-            ),
-        };
+        let (end, how) = promotion_end((volume, epoch), target, root.as_deref());
         self.end(end, format!("is promoted, and {how}")).await;
         true
     }
 }
 
-fn stage(position: impl serde::Serialize) -> InflowStage {
+/// The change that ends a promotion, and the end of its event. `root` is that of the backups, if the
+/// standby owns them.
+fn promotion_end(
+    (volume, epoch): (VolumeId, Epoch),
+    target: &TargetName,
+    root: Option<&Root>,
+) -> (BackupChange, String) {
+    match root.map(|root| stored_settings(root).protection_keep_s) {
+        Some(keep_s) => (
+            BackupChange::EndInflow { volume, epoch, keep_s },
+            format!("has taken over its backups in {target}"),
+        ),
+        None => (
+            BackupChange::PromoteLocally { volume, epoch, repository: VolumeId::random() },
+            format!("has not taken over its backups or its protection in {target}"),
+        ),
+    }
+}
+
+pub(super) fn stage(position: impl serde::Serialize) -> InflowStage {
     InflowStage::Standby { position: serde_json::json!(position).to_string(), promote: false }
 }
 
@@ -237,8 +173,9 @@ impl Standby for Task<'_> {
                 cluster.propose(resize).await.map_err(|error| failed(error.to_string()))?;
             }
             let grown = async {
+                let mut poll = Retry::every(RETRY_FIRST / 10);
                 while engine.size_bytes().await? < size_bytes {
-                    sleep(RETRY_FIRST / 10).await;
+                    poll.again().await;
                 }
                 Ok(())
             };
