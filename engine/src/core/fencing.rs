@@ -163,9 +163,7 @@ impl Members {
         let refusal = self.get(last_failed).and_then(|member| member.lost);
         let reason = match refusal {
             _ if !suspect.is_empty() => StopReason::Suspect,
-            Some(refusal) => {
-                StopReason::NoQuorum { member: last_failed, cause: refusal.to_string() }
-            }
+            Some(cause) => StopReason::NoQuorum { member: last_failed, cause },
             None => unreachable!("only a lost or suspect member can make a quorum impossible"),
         };
         Err(reason)

@@ -164,7 +164,7 @@ pub enum StopReason {
         /// The member whose loss broke the quorum.
         member: MemberId,
         /// The reason why that member was lost.
-        cause: String,
+        cause: holdfast_wire::Refusal,
     },
     /// The replica set was changed without this engine.
     #[error(

@@ -106,7 +106,8 @@ impl ClusterView {
         let scope = with_volumes(Scope::default(), catalogue, volumes);
         let serving = volumes.iter().flat_map(|it| it.serving_nodes());
         let serving: BTreeSet<NodeId> = serving.chain([context.cluster.me.id]).collect();
-        let mut requests = scope.requests(&[Topic::Report, Topic::Spaces, Topic::PathFaults]);
+        let topics = [Topic::Report, Topic::Spaces, Topic::PathFaults, Topic::Portals];
+        let mut requests = scope.requests(&topics);
         for node in &serving {
             let request = requests.entry(*node).or_insert_with(|| StateRequest::of([]));
             request.topics.extend([Topic::Waits, Topic::Portals]);

@@ -68,8 +68,7 @@ impl AttachFailure {
 
 /// Whether the replicas have refused an engine because only one side expects encrypted blocks.
 pub(super) fn is_about_encryption(reason: &StopReason) -> bool {
-    let refusal = holdfast_wire::Refusal::Encryption.to_string();
-    matches!(reason, StopReason::NoQuorum { cause, .. } if *cause == refusal)
+    matches!(reason, StopReason::NoQuorum { cause: holdfast_wire::Refusal::Encryption, .. })
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use super::{Backups, Engine, host::NodeHost};
 use crate::{
     cluster::runner::Retry,
     controllers::snapshots::members::snapshot_view_of,
-    peer::{PeerQuery, PeerResponse, ViewRead},
+    peer::{PeerQuery, PeerResponse, StateRequest, Topic, ViewRead},
 };
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -48,14 +48,15 @@ impl Backups {
         let sample = volume.first_stripe();
         let members = self.cluster.catalogue().stripe(sample).map(|it| it.set.members.clone());
         for member in members.unwrap_or_default() {
-            let asked = self.cluster.query(
-                member.node,
-                PeerQuery::SpaceOf { volumes: vec![sample] },
-                crate::cluster::REPORT_MAX,
-            );
-            if let Ok(PeerResponse::Space(disks)) = asked.await
-                && let Some((_, bytes)) =
-                    disks.iter().flat_map(|it| &it.replicas).find(|it| it.0 == member.replica)
+            let request =
+                StateRequest { topics: [Topic::Spaces].into(), stripes: Some(vec![sample]) };
+            if let Ok(state) =
+                self.cluster.state(member.node, &request, crate::cluster::REPORT_MAX).await
+                && let Some((_, bytes)) = state
+                    .spaces
+                    .iter()
+                    .flat_map(|it| &it.replicas)
+                    .find(|it| it.0 == member.replica)
             {
                 return bytes.saturating_mul(volume.stripe_count().into());
             }

@@ -122,3 +122,26 @@ fn a_state_survives_the_queries_of_earlier_releases() {
     }
     assert_eq!(assembled, sample());
 }
+
+/// A renamed field would silently be empty for the nodes of another release.
+#[test]
+fn the_tags_are_pinned() {
+    let state = serde_json::to_value(sample()).unwrap();
+    let tags = |value: &serde_json::Value| {
+        let tags: BTreeSet<_> = value.as_object().unwrap().keys().cloned().collect();
+        Vec::from_iter(tags).join(" ")
+    };
+    assert_eq!(
+        tags(&state),
+        "exceptions exposure faults layers path_faults portals report snapshot_bytes transfers \
+         vitals waits"
+    );
+    assert_eq!(
+        tags(&state["vitals"]),
+        "busy_disks connection_limit disk_paces duplicate_nodes orphans overdue reachable \
+         rebuild_marks seeds unreachable unusable_files"
+    );
+    assert_eq!(tags(&state["report"]), "disks version waiting");
+    assert_eq!(tags(&state["waits"]), "cut_off_users longest_ms");
+    assert_eq!(tags(&state["portals"]), "iscsi nvme");
+}
