@@ -24,7 +24,7 @@ use crate::{
         attach_failures::AttachFailures,
         exports::{self, ExportList},
         relay, reservations,
-        restore_gate::RestoreGate,
+        restore_gate::{GateLink, RestoreGate},
         shard_exports,
     },
     security::{Security, volume_keys::CachedVolumeKey},
@@ -286,34 +286,43 @@ impl AttachmentTask {
         let serving = RunningEngine::new(held.clone(), access, qos);
         let transfers = self.backups.prepare(&held, has_data).await;
         if let Some(attachment) = wanted.access.attachment() {
-            let (id, here, gate) = (self.volume, cluster.clone(), transfers.gate());
-            reservations::sync_catalogue(&cluster, id, epoch).await;
-            let shared = shard_exports::shared(&cluster.shard, id).await?;
-            let open = cluster.shard.each_with_clients(id, move |shard| async move {
-                if let Some(engine) = shard.device(id) {
-                    reservations::refresh(&here, id);
-                    let gated = |engine, stripe| -> Rc<dyn BlockDevice> {
-                        match gate.clone() {
-                            Some(link) => {
-                                Rc::new(RestoreGate::new(id, engine, stripe, link, read_only))
-                            }
-                            None => engine,
-                        }
-                    };
-                    let device = gated(engine, StripePlace { index: 0, count: 1 });
-                    let stripes = match shard.stripe_devices(id) {
-                        Some(all) => {
-                            id.stripes().zip(all).map(|(id, it)| gated(it, id.place())).collect()
-                        }
-                        None => vec![device.clone()],
-                    };
-                    shard_exports::publish(id, (device, stripes), attachment, shared);
-                }
-            });
-            open.await?;
+            reservations::sync_catalogue(&cluster, self.volume, epoch).await;
+            self.open_to_clients(attachment, transfers.gate(), read_only).await?;
         }
         self.publish_export(&serving);
         Ok(Some((serving, transfers)))
+    }
+
+    async fn open_to_clients(
+        &self,
+        attachment: AttachmentNo,
+        gate: Option<GateLink>,
+        read_only: bool,
+    ) -> Result<(), ShardGone> {
+        let (id, cluster, here) = (self.volume, &self.cluster, self.cluster.clone());
+        let shared = shard_exports::shared(&cluster.shard, id).await?;
+        let open = cluster.shard.each_with_clients(id, move |shard| async move {
+            if let Some(engine) = shard.device(id) {
+                reservations::refresh(&here, id);
+                let gated = |engine, stripe| -> Rc<dyn BlockDevice> {
+                    match gate.clone() {
+                        Some(link) => {
+                            Rc::new(RestoreGate::new(id, engine, stripe, link, read_only))
+                        }
+                        None => engine,
+                    }
+                };
+                let device = gated(engine, StripePlace { index: 0, count: 1 });
+                let stripes = match shard.stripe_devices(id) {
+                    Some(all) => {
+                        id.stripes().zip(all).map(|(id, it)| gated(it, id.place())).collect()
+                    }
+                    None => vec![device.clone()],
+                };
+                shard_exports::publish(id, (device, stripes), attachment, shared);
+            }
+        });
+        open.await.map(drop)
     }
 
     /// Returns whether the volume has a transfer, and if so waits for its members to be created. A

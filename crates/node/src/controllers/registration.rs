@@ -184,26 +184,11 @@ async fn register_disk(
         }
         claim = disk_claim(cluster, &cluster.catalogue(), disk);
     }
-    let command = match claim {
-        DiskClaim::Inherit(from) if cluster.summary(from).await.is_err() => {
-            Command::MoveDisk { disk: entry, from }
-        }
-        DiskClaim::Inherit(_) | DiskClaim::Register => Command::PutDisk(entry),
-        DiskClaim::Removed => {
-            let reason = format!(
-                "it holds replicas from before it was removed; to use it again, and to delete those \
-                 of a removed node that no volume needs, run `{}`",
-                advice::take_over_disk(&disk.label)
-            );
-            return unregistered(cluster, disks, disk, reason);
-        }
-        DiskClaim::Foreign => {
-            let or = disk_format::overwrite_hint(Path::new(&disk.label), disk.disk);
-            let reason = format!(
-                "it holds replicas that this cluster does not know; choose another disk{or}"
-            );
-            return unregistered(cluster, disks, disk, reason);
-        }
+    let is_owner_silent =
+        matches!(claim, DiskClaim::Inherit(from) if cluster.summary(from).await.is_err());
+    let command = match plan_disk(entry, claim, is_owner_silent) {
+        Ok(command) => command,
+        Err(reason) => return unregistered(cluster, disks, disk, reason),
     };
     let is_inherited = matches!(command, Command::MoveDisk { .. });
     match cluster.propose(command).await {
@@ -226,6 +211,29 @@ async fn register_disk(
             false
         }
     }
+}
+
+/// The command that registers a drive, or why the cluster must not use it.
+fn plan_disk(entry: DiskSpec, claim: DiskClaim, is_owner_silent: bool) -> Result<Command, String> {
+    Ok(match claim {
+        DiskClaim::Inherit(from) if is_owner_silent => Command::MoveDisk { disk: entry, from },
+        DiskClaim::Inherit(_) | DiskClaim::Register => Command::PutDisk(entry),
+        DiskClaim::Removed => {
+            let reason = format!(
+                "it holds replicas from before it was removed; to use it again, and to delete those \
+                 of a removed node that no volume needs, run `{}`",
+                advice::take_over_disk(&entry.path)
+            );
+            return Err(reason);
+        }
+        DiskClaim::Foreign => {
+            let or = disk_format::overwrite_hint(Path::new(&entry.path), entry.id.drive());
+            let reason = format!(
+                "it holds replicas that this cluster does not know; choose another disk{or}"
+            );
+            return Err(reason);
+        }
+    })
 }
 
 /// Withdraws the permission to replace this node, which evidently has its data directory.

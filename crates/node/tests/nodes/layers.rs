@@ -67,6 +67,8 @@ fn no_plan_performs_io() {
     let mut plans = product_code(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
     plans.retain(|(path, _)| path.ends_with("plan.rs"));
     assert!(!plans.is_empty());
-    plans.retain(|(_, code)| code.contains(".await") || code.contains(":&Cluster,"));
+    plans.retain(|(_, code)| {
+        ["asyncfn", "async{", "asyncmove", ":&Cluster,"].iter().any(|it| code.contains(it))
+    });
     assert_eq!(Vec::from_iter(plans.iter().map(|(path, _)| path)), Vec::<&PathBuf>::new());
 }

@@ -4,11 +4,13 @@
 //! Every writer compares before it writes, a restore before it chooses, and the leader whenever the
 //! root has changed.
 
+mod plan;
+
 use super::{Backups, Stamp, rollback, settings};
-use holdfast_backup::{Backup, Error, Process, Repository, Result, Rivals, Root};
-use holdfast_meta::{BackupChange, Catalogue, FeatureLevel, Incarnation, TargetName, Volume};
+use holdfast_backup::{Error, Repository, Result, Rivals};
+use holdfast_meta::{BackupChange, FeatureLevel, TargetName, Volume};
 use holdfast_types::VolumeId;
-use std::{collections::BTreeSet, sync::Arc};
+use plan::{Baseline, Finding, Step, find, running_jobs};
 
 /// What this process remembers of a stored volume. An image of the machine does not contain it, so
 /// it tells the writes of a living copy from those that a rollback has lost.
@@ -17,17 +19,6 @@ pub(super) enum Memory {
     Current(Baseline),
     /// A process that started earlier writes to it, so this one is taken for the copy.
     Yielded,
-}
-
-/// A root that held no state which the volume had not reached.
-#[derive(Clone)]
-pub(super) struct Baseline {
-    url: String,
-    root: Arc<Root>,
-    process: Process,
-    /// The last job that had begun before the root was read, and those that were running.
-    last_job: Option<u64>,
-    running: BTreeSet<u64>,
 }
 
 /// The result of a comparison.
@@ -39,66 +30,6 @@ pub(crate) struct Compared {
     pub(super) is_settled: bool,
     /// The other lines that still have a state.
     pub(crate) other_lines: Vec<VolumeId>,
-}
-
-enum Finding {
-    Alone,
-    /// The other copy keeps the stored volume, and has provided this one.
-    Moved(VolumeId),
-    /// Another history has taken over from the volume's, or another copy wrote before this process began.
-    Succeeded(Rivals),
-    /// Another copy has written while this process was watching.
-    Joined(Rivals),
-}
-
-fn running_jobs(catalogue: &Catalogue, volume: &Volume, target: &TargetName) -> BTreeSet<u64> {
-    catalogue.backup_jobs(volume.id, target).iter().map(|(_, job)| job.id).collect()
-}
-
-/// Compares `root` with what `catalogue` knows. A finding is valid only if the catalogue has every
-/// change from before the root was read.
-fn find(
-    root: &Root,
-    (catalogue, volume, target): (&Catalogue, &Volume, &TargetName),
-    (process, at_start): (Process, Option<(&Catalogue, u64)>),
-    (baseline, unused_epoch): (Option<&Baseline>, Option<u64>),
-) -> Finding {
-    let (history, epoch) = (volume.backup_history(), volume.backups.stored_epoch(volume.epoch));
-    let epoch = if unused_epoch == Some(epoch) { epoch.saturating_sub(1) } else { epoch };
-    if let Some(line) = root.moved_to(history) {
-        return Finding::Moved(line);
-    }
-    let (recent, mut jobs) =
-        (volume.recent_backup_jobs(target), running_jobs(catalogue, volume, target));
-    jobs.extend(recent);
-    if let Some(it) = Rivals::succeeding(root, (history, process.incarnation), jobs.clone(), epoch)
-    {
-        return Finding::Succeeded(it);
-    }
-    let is_comparable = |it: &&Baseline| {
-        it.process == process
-            && it.root.promotion == root.promotion
-            && catalogue.feature_level() >= FeatureLevel::V8
-    };
-    let Some(baseline) = baseline.filter(is_comparable) else {
-        // A catalogue that has lost changes may have forgotten its own backups.
-        let at_start = at_start.filter(|(it, _)| {
-            process.incarnation == Incarnation::FIRST.0
-                && it.volume(volume.id).is_some_and(|it| it.backup_history() == history)
-        });
-        let Some((at_start, stopped_ms)) = at_start else { return Finding::Alone };
-        let is_foreign = |it: &Backup| {
-            it.lsn <= rollback::known_position(at_start, volume.id)
-                && [at_start, catalogue].iter().all(|known| known.snapshot(it.snapshot).is_none())
-        };
-        let off = stopped_ms..process.started_ms;
-        return Rivals::writing_before(root, (history, off), (jobs, epoch), is_foreign)
-            .map_or(Finding::Alone, Finding::Succeeded);
-    };
-    jobs.extend(&baseline.running);
-    let jobs = baseline.last_job.is_some_and(|it| recent.contains(&it)).then_some(jobs);
-    Rivals::writing_since(root, baseline.root.clone(), jobs, epoch)
-        .map_or(Finding::Alone, Finding::Joined)
 }
 
 impl Backups {
@@ -162,48 +93,44 @@ impl Backups {
         let Some(latest) = catalogue.volume(id).filter(|it| it.repository(target) == key.1) else {
             return Ok(Compared::default());
         };
-        let rivals = match find(&root, (&catalogue, latest, target), this, (baseline, unused_epoch))
-        {
-            Finding::Alone => {
-                let is_current = match &memory {
-                    Some(Memory::Yielded) => false,
-                    _ => {
-                        baseline.is_some() || self.is_behind(id, &repository).await? == Some(false)
-                    }
-                };
+        let finding = find(&root, (&catalogue, latest, target), this, (baseline, unused_epoch));
+        let has_yielded = matches!(memory, Some(Memory::Yielded));
+        // The replicas are asked only if the step depends on their answer.
+        let is_behind = match finding {
+            Finding::Alone if !has_yielded && baseline.is_none() => {
+                self.is_behind(id, &repository).await?
+            }
+            Finding::Succeeded(_) => self.lacks_states(id, &repository).await?,
+            _ => Some(false),
+        };
+        let step = plan::step(finding, is_behind, has_yielded, root.has_younger_writer(process));
+        let has_changed = matches!(step, Step::Move(_) | Step::Split(_));
+        match step {
+            Step::Stay { is_current } => {
+                let has_lines =
+                    root.first_line().is_some() || !latest.other_lines(target).is_empty();
                 if is_current {
-                    let baseline = Baseline {
-                        url: record.url.clone(),
-                        root: root.clone(),
-                        process,
-                        last_job: volume.recent_backup_jobs(target).last().copied(),
-                        running: running_jobs(&before, volume, target),
-                    };
+                    let (url, running) =
+                        (record.url.clone(), running_jobs(&before, volume, target));
+                    let last_job = volume.recent_backup_jobs(target).last().copied();
+                    let baseline = Baseline { url, root, process, last_job, running };
                     memories.lock().insert(key, Memory::Current(baseline));
                 }
-                if root.first_line().is_none() && latest.other_lines(target).is_empty() {
+                if !has_lines {
                     return Ok(Compared { is_settled: true, ..Compared::default() });
                 }
-                None
             }
-            Finding::Moved(line) => {
-                self.move_to(latest, target, line).await?;
-                return self.report_lines(id, target, true).await;
+            Step::Move(line) => self.move_to(latest, target, line).await?,
+            Step::Split(rivals) => {
+                // A separate task completes all steps, even if the caller stops waiting.
+                let (backups, volume, target) = (self.clone(), latest.clone(), target.clone());
+                let split =
+                    async move { backups.split(&volume, &target, &repository, &rivals).await };
+                tokio::spawn(split).await.map_err(|error| Error::Volume(error.to_string()))??;
             }
-            // A volume that lacks states of its own history is one more copy, and branches itself.
-            Finding::Succeeded(rivals) => match self.lacks_states(id, &repository).await? {
-                Some(lacks_states) => Some(rivals).filter(|_| !lacks_states),
-                None => return Ok(Compared::default()),
-            },
-            Finding::Joined(rivals) if root.has_younger_writer(process) => Some(rivals),
-            Finding::Joined(_) => memories.lock().insert(key, Memory::Yielded).and(None),
-        };
-        let has_changed = rivals.is_some();
-        if let Some(rivals) = rivals {
-            // A separate task completes all steps, even if the caller stops waiting.
-            let (backups, volume, target) = (self.clone(), latest.clone(), target.clone());
-            let split = async move { backups.split(&volume, &target, &repository, &rivals).await };
-            tokio::spawn(split).await.map_err(|error| Error::Volume(error.to_string()))??;
+            Step::Yield => drop(memories.lock().insert(key, Memory::Yielded)),
+            Step::AwaitBranch => {}
+            Step::AwaitReplicas => return Ok(Compared::default()),
         }
         self.report_lines(id, target, has_changed).await
     }

@@ -159,3 +159,30 @@ impl Agenda {
         event
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controllers::reconcile::tests::{VOLUME, one_volume};
+    use holdfast_meta::{BackupChange, Command, ScheduleAction, ScheduleSpec};
+
+    #[test]
+    fn a_failed_run_is_reported_once_and_repeated_after_a_pause() {
+        let schedule = holdfast_meta::Schedule { interval_s: 3600, keep: 2, last_s: 3600 };
+        let spec =
+            Some(Box::new(ScheduleSpec { target: None, schedule, options: Default::default() }));
+        let (mut catalogue, key) =
+            (one_volume(), (ScheduleAction::Snapshot, "hourly".parse().unwrap()));
+        let put = BackupChange::PutSchedule { volume: Some(VOLUME), key, spec };
+        catalogue.apply(&Command::Backup(put)).unwrap();
+        let (catalogue, mut agenda) = (Arc::new(catalogue), Agenda::default());
+        let events = [7199, 7200, 7259, 7260].map(|now_s| {
+            agenda.follow(catalogue.clone(), now_s);
+            agenda.start_next().map(|volume| agenda.ended(volume, Some("it failed".to_owned())))
+        });
+        assert_eq!(
+            events,
+            [None, Some(Some("volume demo: it failed".to_owned())), None, Some(None)]
+        );
+    }
+}

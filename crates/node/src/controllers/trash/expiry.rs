@@ -126,6 +126,21 @@ fn has_ended(term: TrashTerm, date: Reading) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::controllers::reconcile::tests::{VOLUME, one_volume};
+
+    #[test]
+    fn an_age_is_stored_during_the_term_and_the_volume_is_purged_at_its_end() {
+        let (mut catalogue, mut ages, start) = (one_volume(), Ages::default(), Instant::now());
+        let put = TrashChange::Put { volume: VOLUME, now_s: 0, keep_s: 3200 };
+        catalogue.apply(&Command::Trash(put)).unwrap();
+        let plans = [0, 100, 101, 3200].map(|now_s| {
+            let (date, now) =
+                (Reading { now_s, settled_s: now_s }, start + Duration::from_secs(now_s));
+            let plan = ages.plan(&catalogue, date, now);
+            (plan.purges.first().map(|it| it.volume.id), plan.unstored.first().map(|it| it.2))
+        });
+        assert_eq!(plans, [(None, None), (None, None), (None, Some(101)), (Some(VOLUME), None)]);
+    }
 
     #[test]
     fn neither_the_date_nor_the_count_ends_a_term_alone() {
