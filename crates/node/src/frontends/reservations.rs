@@ -6,7 +6,10 @@
 //! ([ADR 0026](../../../docs/adr/0026-reservations-are-enforced-where-writes-are-ordered.md)).
 
 use crate::{
-    cluster::{Cluster, PROPOSE_MAX, REPORT_MAX},
+    cluster::{
+        Cluster, PROPOSE_MAX, REPORT_MAX,
+        runner::{self, Controller, Next, Schedule},
+    },
     frontends::{portals, shard_exports},
     peer::PeerQuery,
 };
@@ -15,7 +18,7 @@ use holdfast_block::{BlockDevice, ClientIdentity, Context, Op, Request};
 use holdfast_engine::runtime::ShardGone;
 use holdfast_frontend::{
     nvme::{ConditionalChange, ConditionalRegistry, SharedReservations},
-    scsi::{DecisionCallback, DecisionError, ReservationRegistry, Unit},
+    scsi::{DecisionCallback, DecisionError, Path, ReservationRegistry, Unit},
 };
 use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected};
 use holdfast_types::{
@@ -30,12 +33,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::{
-    runtime::Handle,
-    sync::watch,
-    task::spawn_local,
-    time::{sleep, timeout},
-};
+use tokio::{runtime::Handle, sync::watch, task::spawn_local, time::timeout};
 
 /// The timeout for an engine to enforce a change. It roughly matches initiators' command timeouts.
 const ENFORCE_MAX: Duration = Duration::from_secs(45);
@@ -263,11 +261,30 @@ pub(crate) async fn follow(
     cluster: &Cluster,
     volume: VolumeId,
     engine: Option<Epoch>,
-    mut touched: watch::Receiver<()>,
+    touched: watch::Receiver<()>,
 ) {
-    let (mut last, mut enforced) = (None, 0);
-    loop {
-        touched.mark_unchanged();
+    runner::run(Enforcer { cluster, volume, engine, touched, applied: None, enforced: 0 }).await;
+    // The shards have stopped, which the volume's other tasks handle.
+    std::future::pending().await
+}
+
+struct Enforcer<'a> {
+    cluster: &'a Cluster,
+    volume: VolumeId,
+    engine: Option<Epoch>,
+    touched: watch::Receiver<()>,
+    /// The reservations and paths that the shards have, and the last fence that is confirmed.
+    applied: Option<(Reservations, Vec<Path>)>,
+    enforced: u64,
+}
+
+impl Controller for Enforcer<'_> {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_change(self.touched.clone())
+    }
+
+    async fn pass(&mut self) -> Next {
+        let Self { cluster, volume, .. } = *self;
         let now = {
             let catalogue = cluster.catalogue();
             (
@@ -276,26 +293,19 @@ pub(crate) async fn follow(
             )
         };
         let fence = now.0.fence;
-        if last.as_ref() != Some(&now) {
+        if self.applied.as_ref() != Some(&now) {
             if refresh_all(cluster, volume, drop).await.is_err() {
-                return std::future::pending().await;
+                return Next::Stop;
             }
-            last = Some(now);
+            self.applied = Some(now);
         }
-        let needs_retry = match engine {
-            Some(epoch) if fence > enforced => match enforce(cluster, volume, epoch).await {
-                Some(up_to) => {
-                    enforced = up_to;
-                    false
-                }
-                None => true,
-            },
-            _ => false,
-        };
-        tokio::select! {
-            changed = touched.changed() => if changed.is_err() { return std::future::pending().await },
-            () = sleep(RETRY_INTERVAL), if needs_retry => {}
+        if let Some(epoch) = self.engine.filter(|_| fence > self.enforced) {
+            let Some(up_to) = enforce(cluster, volume, epoch).await else {
+                return Next::Within(RETRY_INTERVAL);
+            };
+            self.enforced = up_to;
         }
+        Next::Idle
     }
 }
 

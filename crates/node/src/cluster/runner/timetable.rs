@@ -46,13 +46,13 @@ impl Timetable {
         (self.due, self.deaf_until) = (Some(due), due);
     }
 
-    /// A new leader runs its first pass when the period would have ended on a follower. The controllers
+    /// A new leader runs its first pass when its pause or period would have ended on a follower. The controllers
     /// then do not all start at once, and frequent elections cannot postpone a long period for ever.
     pub(super) fn set_leads(&mut self, leads: bool, now: Instant) {
         self.leads = leads;
         if leads && self.timing.is_for_leader {
             let wait = self.timing.period.zip(self.due).map(|(period, due)| match due > now {
-                true => period.min(due - now),
+                true => due - now,
                 false => {
                     let into_period = (now - due).as_nanos() % period.as_nanos().max(1);
                     period - Duration::from_nanos(into_period as u64)
@@ -173,6 +173,6 @@ mod tests {
         table.finish(&Next::After(s(60)), start + s(60));
         table.set_leads(false, start + s(61));
         table.set_leads(true, start + s(62));
-        assert_eq!(next_pass(&mut table, start + s(62), None), Some(10));
+        assert_eq!(next_pass(&mut table, start + s(62), None), Some(58));
     }
 }

@@ -144,10 +144,6 @@ impl Controller for Listings {
         Schedule::every(TICK).on_leader(&self.backups.cluster.leadership)
     }
 
-    fn leadership_changed(&mut self, _: bool) {
-        self.round.clear();
-    }
-
     async fn pass(&mut self) -> Next {
         let catalogue = self.backups.cluster.catalogue();
         if !catalogue.derives_backup_reports() {

@@ -37,10 +37,6 @@ impl Controller for Namesakes {
         Schedule::every(2 * TICK).on_leader(&self.backups.cluster.leadership)
     }
 
-    fn leadership_changed(&mut self, _: bool) {
-        (self.names, self.round) = Default::default();
-    }
-
     async fn pass(&mut self) -> Next {
         if self.round.is_empty() {
             self.plan_round();

@@ -43,7 +43,8 @@ impl Controller for Expiry {
     }
 
     fn leadership_changed(&mut self, leads: bool) {
-        self.leads = leads;
+        // Only the leader asks, so it cannot know what has happened in between.
+        (self.leads, self.hearing) = (leads, Hearing::default());
     }
 
     async fn pass(&mut self) -> Next {
