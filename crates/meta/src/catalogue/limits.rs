@@ -51,6 +51,15 @@ impl Catalogue {
         if let Command::If { command, .. } = command {
             return self.check_growth(command, next);
         }
+        // A full catalogue still takes counts, limits and a lock, whose sizes are small and fixed.
+        if let Command::ChangeSettings { patch, .. } = command {
+            let mut rest = patch.clone();
+            (rest.counts, rest.qos, rest.deletion_protection) = Default::default();
+            (rest.keep_local, rest.cross_zone_reads) = Default::default();
+            if rest == Box::default() {
+                return Ok(());
+            }
+        }
         let can_be_refused = matches!(
             command,
             Command::PutDisk(_)

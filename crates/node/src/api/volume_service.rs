@@ -256,7 +256,7 @@ impl VolumeApi for ApiService {
     ) -> ServiceFuture<'_, SettingsChanged> {
         Box::pin(async move {
             let (context, wanted) = (&self.context, &change.settings);
-            let settings::Plan { patch, after } = match change.dry_run {
+            let settings::Plan { patch, after, .. } = match change.dry_run {
                 true => settings::rehearse(context, &name, &expect, wanted).await?,
                 false => settings::change(context, &name, &expect, wanted).await?,
             };

@@ -13,7 +13,9 @@ mod tests;
 pub(super) use create::{complete, create_from, rehearse};
 pub(super) use ready::wait_ready;
 pub(super) use refusal::{Difference, Refusal};
-pub(super) use request::{Request, check_size, check_stripes, compare, required_level};
+pub(super) use request::{
+    Request, check_size, check_stripes, compare, required_level, take_lacking,
+};
 pub(super) use settings::plan::check_placement;
 
 use super::{errors, preconditions, provisioning, stripes};

@@ -121,7 +121,9 @@ fn all_settings_survive_a_snapshot_a_recovery_and_the_trash() {
     let state = ReplicatedState { catalogue: Arc::new(catalogue.clone()), ..Default::default() };
     let read = snapshot::decode(&snapshot::encode(&state)).unwrap().catalogue;
     assert_eq!(*settings(&read), wanted);
-    assert_eq!(*settings(&read.restored(Incarnation::FIRST, Incarnation(1 << 40))), wanted);
+    let mut recovered = settings(&read.restored(Incarnation::FIRST, Incarnation(1 << 40))).clone();
+    assert!(recovered.labels.remove(crate::RECOVERED_LABEL).is_some());
+    assert_eq!(recovered, wanted);
 
     let wanted = VolumeSettings { deletion_protection: false, ..wanted };
     let name = "back".parse().unwrap();

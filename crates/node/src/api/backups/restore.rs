@@ -22,11 +22,11 @@ use crate::{
         snapshots::create::create as take_snapshot,
     },
 };
-use holdfast_api::types::{DeletedVolume, ErrorBody, RestorePreview, RestoreVolume};
+use holdfast_api::types::{DeletedVolume, ErrorBody, Expect, RestorePreview, RestoreVolume};
 use holdfast_backup::Point;
 use holdfast_meta::{
-    BackupChange, CopiedState, InflowGuard, InflowStage, InitialSetting, SnapshotLabel, Volume,
-    VolumeName,
+    BackupChange, Command, CopiedState, InflowGuard, InflowStage, InitialSetting, SnapshotLabel,
+    Volume, VolumeName,
 };
 use holdfast_types::VolumeId;
 use plan::{Facts, Reservation, Step};
@@ -62,9 +62,14 @@ pub(super) async fn restore(
     let former = FormerSettings::stored(&opened.name, &stored_settings(&stored.timeline.root))
         .with_trashed(deleted);
     let notice = match &planned.step {
-        Step::Follows | Step::Repeated { .. } => preview.notice.clone(),
-        Step::Demote { volume, settings } => {
-            both(Some(demote(opened, &planned, *volume, settings).await?), preview.notice.clone())
+        Step::Follows { lacking } | Step::Repeated { lacking, .. } => {
+            let cluster = &opened.context.cluster;
+            let held = errors::volume(cluster, name.as_str())?;
+            volumes::settings::apply(cluster, &held, &Expect::default(), lacking.clone()).await?;
+            preview.notice.clone()
+        }
+        Step::Demote { volume, commands } => {
+            both(Some(demote(opened, &planned, *volume, commands).await?), preview.notice.clone())
         }
         Step::Create { request: new, reservation } => {
             Box::pin(create(opened, &planned, new, (*reservation, request.standby))).await?
@@ -105,8 +110,8 @@ async fn observe_and_plan(
         notice: doubts,
     };
     match &mut step {
-        Step::Follows | Step::Demote { .. } => {}
-        Step::Repeated { is_thinned } => preview.notice = repeated(&name, *is_thinned),
+        Step::Follows { .. } | Step::Demote { .. } => {}
+        Step::Repeated { is_thinned, .. } => preview.notice = repeated(&name, *is_thinned),
         Step::Create { request: new, reservation } => {
             if request.backup.is_none() && request.at_ms.is_none() {
                 let later = both(lacks_changes(opened, &stored, &point), in_trash(opened, &stored));
@@ -204,9 +209,16 @@ async fn demote(
     opened: &Opened<'_>,
     Planned { name, stored, .. }: &Planned,
     volume: VolumeId,
-    settings: &[InitialSetting],
+    commands: &[Command],
 ) -> Result<String, ErrorBody> {
     let cluster = &opened.context.cluster;
+    let level = cluster.meta.feature_level();
+    let commands = Vec::from_iter(commands.iter().flat_map(|it| it.clone().lower(level)));
+    errors::require_level(
+        cluster,
+        commands.iter().map(Command::minimum_level).fold(level, Ord::max),
+    )
+    .await?;
     let snapshot = format!("before-standby-{}", compact_time(now_s()).unwrap_or_default());
     let label = SnapshotLabel { name: Some(errors::parse(&snapshot)?), ..SnapshotLabel::default() };
     take_snapshot(cluster, &[volume], &label).await.map_err(|it| snapshots::failed(cluster, it))?;
@@ -216,12 +228,8 @@ async fn demote(
     let notice =
         format!("is a standby now, and snapshot {name}@{snapshot} keeps its previous contents");
     cluster.events.record(format!("volume {name}: {notice}"));
-    let replicas = errors::volume(cluster, name.as_str())?.settings.replicas;
-    for setting in settings {
-        for command in setting.clone().command(volume, replicas).lower(cluster.meta.feature_level())
-        {
-            cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
-        }
+    for command in commands {
+        cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
     }
     Ok(format!("volume {name} {notice}"))
 }

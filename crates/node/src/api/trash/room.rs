@@ -61,6 +61,9 @@ impl Opening {
             InitialSetting::Spare(spared) => Some(Room::Restore(spared.clone())),
             _ => None,
         });
+        // Older nodes do not know the request of a restore.
+        let restore =
+            restore.filter(|_| cluster.meta.feature_level() >= holdfast_meta::FeatureLevel::V9);
         let room = restore.unwrap_or(Room::Replica(0));
         loop {
             let catalogue = cluster.catalogue();

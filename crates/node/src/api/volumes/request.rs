@@ -87,8 +87,8 @@ pub(in crate::api) fn required_level(settings: &VolumeSettings, stripes: u8) -> 
 /// Checks that an existing volume matches a request, which makes creation idempotent. Placement rules
 /// that the request omits must be those of `base`.
 ///
-/// The result is what the volume gets instead of being refused: the requested limits, and the replicas
-/// that it lacks if an earlier attempt below feature level 3 failed between its two entries.
+/// The result is what the volume gets instead of being refused: see [`take_lacking`]. Below feature
+/// level 3, an interrupted attempt can also have left it with too few replicas.
 pub(in crate::api) fn compare(
     held: &Volume,
     create: &CreateVolume,
@@ -109,9 +109,7 @@ pub(in crate::api) fn compare(
             .counts
             .take()
             .and(is_unfinished.then_some((asked.replicas, has.min_replicas))),
-        qos: differing.qos.take(),
-        cross_zone_reads: differing.cross_zone_reads.take(),
-        ..SettingsPatch::default()
+        ..take_lacking(&mut differing, has)
     };
     let is_thin = differing.reserve.take() == Some(true);
     let differences = [
@@ -134,5 +132,22 @@ pub(in crate::api) fn compare(
     match differences.into_iter().find(|(differs, _)| *differs) {
         Some((_, difference)) => Err(Refusal::Exists(held.name.clone(), difference)),
         None => Ok(lacking),
+    }
+}
+
+/// Takes those of the `differing` settings that a repeated request gives to the volume that `has` the
+/// others. An older feature level sets them in entries of their own, which an interrupted attempt may
+/// have missed. The volume never loses a lock or a label this way.
+pub(in crate::api) fn take_lacking(
+    differing: &mut SettingsPatch,
+    has: &VolumeSettings,
+) -> SettingsPatch {
+    SettingsPatch {
+        qos: differing.qos.take(),
+        cross_zone_reads: differing.cross_zone_reads.take(),
+        keep_local: differing.keep_local.take_if(|it| *it),
+        deletion_protection: differing.deletion_protection.take_if(|it| *it),
+        labels: differing.labels.take_if(|it| it.keys().all(|key| !has.labels.contains_key(key))),
+        ..SettingsPatch::default()
     }
 }

@@ -20,7 +20,7 @@ pub(in crate::api) async fn change(
     wanted: &VolumePatch,
 ) -> Result<Plan, ErrorBody> {
     let plan = observe_and_plan(&context.cluster, name, expect, wanted).await?;
-    let change = || apply(&context.cluster, &plan.after, expect, plan.patch.clone());
+    let change = || apply(&context.cluster, &plan.after, expect, plan.entry.clone());
     match plan.patch.reserve == Some(true) {
         true => {
             Box::pin(growth::with_moves(
@@ -45,7 +45,7 @@ pub(in crate::api) async fn rehearse(
 ) -> Result<Plan, ErrorBody> {
     let cluster = &context.cluster;
     let plan = observe_and_plan(cluster, name, expect, wanted).await?;
-    if !lower(cluster, &plan.after, plan.patch.clone()).await?.is_empty() {
+    if !lower(cluster, &plan.after, plan.entry.clone()).await?.is_empty() {
         preconditions::compare(cluster, &plan.after, expect)?;
     }
     if plan.patch.reserve == Some(true) && !growth::could_reserve(context, plan.after.id).await {

@@ -137,7 +137,7 @@ fn other_nodes_are_surveyed_only_if_the_first_choice_fails() {
 }
 
 #[test]
-fn a_repeated_creation_must_match_except_for_its_limits() {
+fn a_repeated_creation_must_match_except_for_what_it_can_complete() {
     let given = json!({ "labels": { "a": "b" }, "deletion_protection": true, "reserve": true });
     let (_, held) = cluster_with(given.clone());
     for (fields, expected) in [
@@ -148,6 +148,11 @@ fn a_repeated_creation_must_match_except_for_its_limits() {
             Ok(json!({ "qos": { "cross_zone_reads": true } })),
         ),
         (json!({ "replicas": 4, "allow_degraded": true }), Ok(json!({ "replicas": 4 }))),
+        (
+            json!({ "labels": { "c": "d" }, "local": true }),
+            Ok(json!({ "labels": { "c": "d" }, "local": true })),
+        ),
+        (json!({ "labels": { "a": "other" } }), Err(Difference::Settings)),
         (json!({ "replicas": 4 }), Err(Difference::Replicas(3))),
         (json!({ "min_replicas": 1 }), Err(Difference::Minimum(2))),
         (json!({ "size_bytes": 4096 }), Err(Difference::Size(BYTES))),
@@ -179,6 +184,9 @@ fn a_change_has_only_the_settings_that_differ() {
     assert_eq!(plan(json!({ "replicas": 2 })), Ok(json!({ "replicas": 2, "min_replicas": 2 })));
     let several = json!({ "labels": { "a": null }, "local": true, "deletion_protection": true });
     assert_eq!(plan(several.clone()), Ok(several));
+    let labels = json!({ "labels": { "a": "b", "c": "d" } });
+    let whole = settings::plan::plan(&catalogue, &held, &from_value(labels.clone()).unwrap());
+    assert_eq!(json!(describe(whole.unwrap().entry)), labels);
     for invalid in [
         json!({ "tags": ["ssd"] }),
         json!({ "qos": { "weight": 0 } }),
@@ -244,8 +252,11 @@ fn a_restore_takes_the_step_that_suits_its_name() {
         };
         assert_eq!((json!(describe_all(&request.inherited.unwrap())), reservation), expected);
     }
-    let failback = plan(&existing, json!({ "standby": true, "overwrite": true }));
-    assert!(matches!(failback, Ok(Step::Demote { volume, .. }) if volume == held.id));
+    let failback = json!({ "standby": true, "overwrite": true, "local": false });
+    let patch =
+        Box::new(holdfast_meta::SettingsPatch { keep_local: Some(false), ..<_>::default() });
+    let commands = vec![Command::ChangeSettings { volume: held.id, patch }];
+    assert_eq!(plan(&existing, failback), Ok(Step::Demote { volume: held.id, commands }));
     let name = || held.name.clone();
     for (fields, refusal) in [
         (json!({}), restore::Refusal::Exists { name: name(), could_overwrite: false }),
@@ -257,6 +268,10 @@ fn a_restore_takes_the_step_that_suits_its_name() {
         (json!({ "name": "other", "size_bytes": 4096 }), restore::Refusal::TooSmall(BYTES)),
         (json!({ "at_ms": 11 }), restore::Refusal::Future(11)),
         (json!({ "at_ms": 1, "standby": true }), restore::Refusal::SeveralStates),
+        (
+            json!({ "standby": true, "overwrite": true, "reserve": true }),
+            restore::Refusal::FailbackPlacement,
+        ),
         (json!({ "overwrite": true }), restore::Refusal::Overwrite),
     ] {
         assert_eq!(plan(&existing, fields), Err(refusal));

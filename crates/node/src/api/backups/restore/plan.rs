@@ -12,8 +12,8 @@ use holdfast_api::types::{
     CreateVolume, ErrorBody, ErrorCode, Reason, RestoreVolume, StoredSettings, VolumePatch,
 };
 use holdfast_meta::{
-    Catalogue, CopyKind, InitialSetting, Rejected, SettingsPatch, TargetName, Volume, VolumeName,
-    VolumeSettings, VolumeSource, default_minimum,
+    Catalogue, Command, CopyKind, InitialSetting, Rejected, SettingsPatch, TargetName, Volume,
+    VolumeName, VolumeSettings, VolumeSource, default_minimum,
 };
 use holdfast_types::VolumeId;
 
@@ -41,12 +41,13 @@ pub(in crate::api) struct Facts<'a> {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::api) enum Step {
-    /// The volume is a standby of the stored volume already.
-    Follows,
+    /// The volume is a standby of the stored volume already, and gets the settings that it lacks.
+    Follows { lacking: SettingsPatch },
     /// An earlier request has restored the same state. The volume may have lost its reservation since.
-    Repeated { is_thinned: bool },
-    /// The volume keeps its contents in a snapshot, becomes a standby, and gets these settings.
-    Demote { volume: VolumeId, settings: Vec<InitialSetting> },
+    Repeated { lacking: SettingsPatch, is_thinned: bool },
+    /// The volume keeps its contents in a snapshot, and becomes a standby. These commands then give it
+    /// its settings.
+    Demote { volume: VolumeId, commands: Vec<Command> },
     /// A new volume gets the data.
     Create { request: Box<Request>, reservation: Reservation },
 }
@@ -69,6 +70,8 @@ pub(in crate::api) enum Refusal {
     Overwrite,
     #[error("a failback has no preview")]
     FailbackPreview,
+    #[error("a failback cannot change the spread group or the reservation")]
+    FailbackPlacement,
     #[error("{} is in the future; check the time zone", format_time(*.0))]
     Future(u64),
     #[error("the volume must have at least the {0} bytes of its source")]
@@ -101,9 +104,11 @@ impl Refusal {
         let conflict = |remedy| ErrorBody::new(ErrorCode::Conflict, &message, remedy);
         let exists = |remedy| conflict(remedy).because(Reason::Exists);
         match self {
-            Self::SeveralStates | Self::Overwrite | Self::FailbackPreview | Self::Future(_) => {
-                invalid()
-            }
+            Self::SeveralStates
+            | Self::Overwrite
+            | Self::FailbackPreview
+            | Self::FailbackPlacement
+            | Self::Future(_) => invalid(),
             Self::TooSmall(_) => invalid().because(Reason::SmallerThanSource),
             Self::Exists { could_overwrite: true, .. } => {
                 exists("choose another name with --as, or give --overwrite")
@@ -141,16 +146,22 @@ pub(in crate::api) fn plan(request: &RestoreVolume, facts: &Facts<'_>) -> Result
     if request.stripes.is_some_and(|count| count != held.id.stripe_count()) {
         Err(Refusal::OtherStripes(held.name.clone()))
     } else if request.standby && follows {
-        Ok(Step::Follows)
+        Ok(Step::Follows { lacking: lacking(request, held)? })
     } else if is_repeated(request, facts, held) {
         // Either a crash has interrupted the first request, or the user has made the volume thin.
         let is_thinned = settings(request, facts)?.reserve && !held.settings.reserve;
-        Ok(Step::Repeated { is_thinned })
+        Ok(Step::Repeated { lacking: lacking(request, held)?, is_thinned })
     } else if request.overwrite {
         demote(request, facts, held)
     } else {
         Err(Refusal::Exists { name: held.name.clone(), could_overwrite: request.standby })
     }
+}
+
+/// The settings of a repeated request that the first one may not have set.
+fn lacking(request: &RestoreVolume, held: &Volume) -> Result<SettingsPatch, BadSetting> {
+    let asked = resolve(&request.settings, &held.settings)?;
+    Ok(volumes::take_lacking(&mut SettingsPatch::between(&held.settings, &asked), &held.settings))
 }
 
 /// What the volume records as its source.
@@ -215,22 +226,27 @@ fn demote(request: &RestoreVolume, facts: &Facts<'_>, held: &Volume) -> Result<S
     if let Some(attached) = held.attached {
         return Err(Refusal::Volume(Rejected::Attached(held.reported_node(attached)).into()));
     }
-    let wanted = settings(request, facts)?;
-    wanted.check().map_err(volumes::Refusal::from)?;
-    let patch = SettingsPatch {
-        counts: None,
-        rules: None,
-        spread_group: None,
-        reserve: None,
-        qos: (facts.stored.qos.is_some() || !request.settings.qos.is_empty()).then_some(wanted.qos),
-        ..SettingsPatch::between(&VolumeSettings::new(1, None), &wanted)
-    };
-    let settings = [InitialSetting::Patch(Box::new(patch))].into_iter().chain(extras).collect();
-    Ok(Step::Demote { volume: held.id, settings })
+    if request.settings.spread_group.is_some() || request.settings.reserve.is_some() {
+        return Err(Refusal::FailbackPlacement);
+    }
+    // A stored setting that has its default leaves the volume's own in place, except for the limits.
+    let (inherited, mut base) = (inherited(request, facts)?, held.settings.clone());
+    SettingsPatch::between(&VolumeSettings::new(1, None), &inherited).apply_to(&mut base);
+    base.qos = facts.stored.qos.map_or(base.qos, |_| inherited.qos);
+    let mut patch = SettingsPatch::between(&held.settings, &resolve(&request.settings, &base)?);
+    (patch.counts, patch.rules, patch.spread_group, patch.reserve) = Default::default();
+    let change = Command::ChangeSettings { volume: held.id, patch: Box::new(patch) };
+    facts.catalogue.clone().apply(&change).map_err(volumes::Refusal::from)?;
+    let extras = extras.into_iter().map(|it| it.command(held.id, held.settings.replicas));
+    Ok(Step::Demote { volume: held.id, commands: [change].into_iter().chain(extras).collect() })
 }
 
 /// The stored settings that the volume inherits, with those of the request.
 fn settings(request: &RestoreVolume, facts: &Facts<'_>) -> Result<VolumeSettings, BadSetting> {
+    resolve(&request.settings, &inherited(request, facts)?)
+}
+
+fn inherited(request: &RestoreVolume, facts: &Facts<'_>) -> Result<VolumeSettings, BadSetting> {
     let Facts { catalogue, stored, .. } = facts;
     let is_replacement = facts.name.as_str() == stored.name;
     let copy = CopyKind::Restore { is_replacement, with_labels: request.with_schedules };
@@ -244,7 +260,7 @@ fn settings(request: &RestoreVolume, facts: &Facts<'_>) -> Result<VolumeSettings
     // cluster that is still small.
     let usual = default_minimum(stored.replicas, stored.replicas.into());
     inherited.min_replicas.take_if(|it| *it == usual && catalogue.defaults_to_two_copies());
-    resolve(&request.settings, &inherited)
+    Ok(inherited)
 }
 
 fn schedules_and_protection(

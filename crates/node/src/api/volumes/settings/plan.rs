@@ -11,6 +11,8 @@ use holdfast_meta::{
 pub(in crate::api) struct Plan {
     /// The settings that differ.
     pub(in crate::api) patch: SettingsPatch,
+    /// What to propose. It has all labels of the request, so that a concurrent request cannot split them.
+    pub(in crate::api) entry: SettingsPatch,
     /// The volume after the change.
     pub(in crate::api) after: Volume,
 }
@@ -32,7 +34,11 @@ pub(in crate::api) fn plan(
         (SettingsPatch::between(&volume.settings, &settings), catalogue.clone());
     next.apply(&Command::ChangeSettings { volume: volume.id, patch: Box::new(patch.clone()) })?;
     let after = next.volume(volume.id).ok_or(Rejected::NoVolume(volume.id))?.clone();
-    Ok(Plan { patch, after })
+    let entry = SettingsPatch {
+        labels: patch.labels.as_ref().map(|_| wanted.labels.clone()),
+        ..patch.clone()
+    };
+    Ok(Plan { patch, entry, after })
 }
 
 /// Checks that the replicas of `volume`, or of its clone, can move to where `settings` want them.
