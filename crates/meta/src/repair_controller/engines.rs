@@ -21,16 +21,19 @@ impl StripePlanner<'_> {
             && self.stripe.volume.has_remote_clients();
         let is_drained = self.catalogue.scheduling_state(at) == SchedulingState::Draining
             && self.observed.served.contains_key(&self.stripe.id);
-        let target = self.catalogue.moves_to(self.stripe.volume.id).filter(|to| self.works(*to));
+        let is_allowed = |node| self.works(node) && (is_lost || self.is_fit(node));
+        let target = self.catalogue.moves_to(self.stripe.volume.id).filter(|to| is_allowed(*to));
         let (volume, epoch) = (self.stripe.volume.id, self.stripe.volume.epoch);
         match target {
             Some(to) if is_lost => Some(Command::HandOver { volume, epoch, to }),
             // A move is already in progress.
             Some(_) => None,
             None if is_lost || is_drained => {
-                let to = self
-                    .catalogue
-                    .next_engine_node(self.stripe.volume, |node| self.can_take(node))?;
+                let choose = |accepts: &dyn Fn(NodeId) -> bool| {
+                    let is_candidate = |node| self.can_take(node) && accepts(node);
+                    self.catalogue.next_engine_node(self.stripe.volume, is_candidate)
+                };
+                let to = choose(&|node| self.is_fit(node)).or_else(|| choose(&is_allowed))?;
                 Some(Command::MoveEngine { volume, to })
             }
             None => None,
@@ -44,7 +47,8 @@ impl StripePlanner<'_> {
         if self.catalogue.scheduling_state(at) != SchedulingState::Draining {
             return None;
         }
-        let node = self.present().map(|copy| copy.node).find(|node| self.works(*node))?;
+        let mut nodes = self.present().map(|copy| copy.node);
+        let node = nodes.find(|node| self.works(*node) && self.is_fit(*node))?;
         let (volume, epoch) = (self.stripe.volume.id, self.stripe.volume.epoch);
         Some(Command::MaintenanceAttach { volume, epoch, node: Some(node) })
     }
@@ -58,6 +62,10 @@ impl StripePlanner<'_> {
         set.learners.is_empty()
             && set.members.len() == self.wanted()
             && set.members.iter().all(stays)
+    }
+
+    fn is_fit(&self, node: NodeId) -> bool {
+        !self.observed.unfit_nodes.contains(&node)
     }
 
     /// Whether an engine on `node` could serve the volume.

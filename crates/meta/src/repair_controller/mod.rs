@@ -90,8 +90,10 @@ pub struct ObservedState {
     pub sharing: Sharing,
     /// Nodes that were asked for the key of an encrypted volume, and cannot unwrap it.
     pub keyless: BTreeSet<(VolumeId, NodeId)>,
-    /// Nodes that must not get a volume's engine, because they have a fault or reach no quorum of it.
+    /// Nodes that must not get a volume's engine, because they would not learn of it or reach no quorum.
     pub unfit_hosts: BTreeSet<(VolumeId, NodeId)>,
+    /// Nodes with a fault. They get an engine only in a failover that has no other destination.
+    pub unfit_nodes: BTreeSet<NodeId>,
     /// Every node is known to support [`Command::MoveWithinNode`].
     pub disk_moves: bool,
 }
@@ -449,7 +451,10 @@ impl StripePlanner<'_> {
         // The stripes share one node for their engines, so a replica of any stripe shows that it works.
         let voters = || self.stripe.volume.voters().filter(|copy| self.is_readable(copy));
         let held_by = |node| voters().filter(|copy| copy.node == node).count();
-        let is_unfit = |node| !self.observed.can_host(self.stripe.volume.id, node);
+        let is_unfit = |node| {
+            !self.observed.can_host(self.stripe.volume.id, node)
+                || self.observed.unfit_nodes.contains(&node)
+        };
         let has_better = |node| is_unfit(node) && voters().any(|copy| !is_unfit(copy.node));
         if maintenance_node.is_some_and(|node| held_by(node) > 0 && !has_better(node)) {
             return None;

@@ -55,7 +55,7 @@ impl Cluster {
     /// Asks `nodes` and this node for all that decides whether they can start an engine.
     pub(crate) async fn engine_hosts(&self, nodes: Vec<NodeId>) -> NodeStates {
         let scope = Scope::disks(nodes.into_iter().chain([self.me.id]));
-        self.states(&scope, &[Topic::Faults, Topic::PathFaults]).await
+        self.states(&scope, &[Topic::Vitals, Topic::Faults, Topic::PathFaults]).await
     }
 
     /// Probes the paths to `nodes` now, and returns the nodes that do not answer.

@@ -36,9 +36,9 @@ pub(crate) enum Topic {
 }
 
 impl Topic {
-    /// Whether the topic reveals a wrong MTU, and so must pass one.
+    /// Whether the topic is small, and must arrive despite a wrong MTU or a stalled shard.
     pub(crate) fn is_urgent(self) -> bool {
-        matches!(self, Self::PathFaults | Self::Waits)
+        matches!(self, Self::PathFaults | Self::Waits | Self::Faults | Self::Exposure)
     }
 }
 

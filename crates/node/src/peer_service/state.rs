@@ -12,6 +12,8 @@ use tokio::time::timeout;
 
 /// A topic that takes longer is left out, so that the others still arrive in time.
 const TOPIC_MAX: Duration = Duration::from_secs(1);
+/// The same for a request of urgent topics, whose sender waits less long.
+const URGENT_TOPIC_MAX: Duration = Duration::from_millis(500);
 
 /// Gathers the requested topics concurrently. None of them waits for a disk's I/O, the metadata
 /// store or a key server.
@@ -81,9 +83,11 @@ async fn in_time<T, F: Future<Output = Result<T, ShardGone>>>(
         return Ok(None);
     }
     let gathered = Box::pin(gather());
+    let is_urgent = request.topics.iter().all(|it| it.is_urgent());
+    let limit = if is_urgent { URGENT_TOPIC_MAX } else { TOPIC_MAX };
     match request.topics.len() {
         1 => gathered.await.map(Some),
-        _ => timeout(TOPIC_MAX, gathered).await.ok().transpose(),
+        _ => timeout(limit, gathered).await.ok().transpose(),
     }
 }
 

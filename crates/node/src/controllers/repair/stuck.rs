@@ -5,11 +5,15 @@
 use crate::cluster::{BrokenPaths, NodeStates};
 use holdfast_meta::{Catalogue, StripeRef, Volume, repair_controller::ObservedState};
 use holdfast_types::NodeId;
-use std::collections::BTreeSet;
 
 /// The volumes whose engines the planner considers, which it does with their first stripes.
 pub(super) fn volumes_of<'a>(stripes: &[StripeRef<'a>]) -> impl Iterator<Item = &'a Volume> {
     stripes.iter().filter(|it| it.id.is_first()).map(|it| it.volume)
+}
+
+/// Whether `node` applies no changes of the catalogue. No other fault keeps an engine from starting.
+fn misses_changes(states: &NodeStates, node: NodeId) -> bool {
+    states.unfit(node).is_some_and(|it| it.stops_catalogue())
 }
 
 /// Keeps the planner from sending engines and new replicas to an unfit node, or behind broken paths.
@@ -20,32 +24,26 @@ pub(super) fn avoid_unfit_nodes(
     observed: &mut ObservedState,
 ) {
     let answering = || states.reports().map(|(node, _)| node);
-    let unfit: BTreeSet<NodeId> = answering().filter(|it| states.unfit(*it).is_some()).collect();
-    let mut doubtful = unfit.clone();
-    doubtful.extend(answering().filter(|node| paths.lost_peers(*node) > 0));
-    if doubtful.is_empty() {
-        return;
-    }
+    observed.unfit_nodes = answering().filter(|it| states.unfit(*it).is_some()).collect();
+    let is_doubtful = |node: &NodeId| misses_changes(states, *node) || paths.lost_peers(*node) > 0;
+    let doubtful: Vec<NodeId> = answering().filter(is_doubtful).collect();
     let is_up = |node: NodeId| states.report(node).is_some();
-    for volume in stripes.chunk_by(|a, b| a.volume.id == b.volume.id).map(|it| it[0].volume) {
-        let is_sick =
-            |node| unfit.contains(&node) || paths.cut_off(catalogue, (volume.id, node), is_up);
+    let volumes = stripes.chunk_by(|a, b| a.volume.id == b.volume.id).map(|it| it[0].volume);
+    for volume in volumes.take_while(|_| !doubtful.is_empty()) {
+        let is_cut_off = |node| paths.cut_off(catalogue, (volume.id, node), is_up);
+        // A volume without an engine has nothing to lose on the only nodes that are left.
         let has_choice = volume.attached.is_none()
             || observed.served.contains_key(&volume.id.first_stripe())
-            || catalogue.next_engine_node(volume, |node| is_up(node) && !is_sick(node)).is_some();
-        // A volume without an engine has nothing to lose on the only nodes that are left, provided
-        // that they learn of it.
-        let is_barred = |node: &NodeId| match has_choice {
-            true => is_sick(*node),
-            false => states.unfit(*node).is_some_and(|it| it.stops_catalogue()),
-        };
-        let barred = doubtful.iter().copied().filter(is_barred);
-        observed.unfit_hosts.extend(barred.map(|node| (volume.id, node)));
+            || catalogue.next_engine_node(volume, |it| is_up(it) && !is_cut_off(it)).is_some();
+        let barred = doubtful
+            .iter()
+            .filter(|it| misses_changes(states, **it) || has_choice && is_cut_off(**it));
+        observed.unfit_hosts.extend(barred.map(|node| (volume.id, *node)));
     }
     // One broken link does not show which of its ends is sick.
     let mut sick = paths.suspects();
     sick.retain(|node| paths.lost_peers(*node) > 1);
-    sick.extend(unfit);
+    sick.extend(&observed.unfit_nodes);
     let drives = catalogue.drives().filter(|drive| sick.contains(&drive.node));
     observed.avoided_drives.extend(drives.map(|drive| drive.id));
 }
@@ -77,7 +75,7 @@ pub(super) fn unable_nodes(
             let voters = &stripe.set.members;
             2 * voters.iter().filter(|it| reaches(it.node)).count() > voters.len()
         };
-        match state.unfit().is_none() && volume.stripes().all(has_quorum) {
+        match !misses_changes(states, node) && volume.stripes().all(has_quorum) {
             true => has_able = true,
             false => unable.push(node),
         }

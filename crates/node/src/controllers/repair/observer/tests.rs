@@ -485,7 +485,7 @@ fn a_node_with_a_fault_of_any_kind_gets_no_replica_and_lacks_no_key() {
         assert_eq!(plan(&states).unwrap().steps, [], "{kind:?}");
         assert_eq!(Vec::from_iter(states.usable_disks()), [copy(1).disk, copy(2).disk]);
         let observed = facts(&world, &states).observed;
-        assert_eq!(Vec::from_iter(observed.unfit_hosts), [(VOLUME, spare.node)]);
+        assert_eq!(Vec::from_iter(observed.unfit_nodes), [spare.node]);
         assert!(observed.keyless.is_empty());
     }
 }
@@ -511,6 +511,33 @@ fn an_engine_fails_over_to_an_unfit_node_only_if_no_other_is_left_and_it_would_l
         assert_eq!(destination(&[second], kind), Some(third), "{kind:?}");
         assert_eq!(destination(&[second, third], kind), last_resort, "{kind:?}");
     }
+}
+
+#[test]
+fn a_fault_of_the_data_directory_neither_blocks_nor_causes_a_failover() {
+    let (volume, [at, to, third]) = (VOLUME, [1, 2, 3].map(|it| copy(it).node));
+    let mut world = World::new(Fault::Behind, true, false);
+    world.is_repaired = true;
+    world.apply(Command::Relay { volume, node: to, relays: true });
+    let [mut slow, mut stuck, mut lost] = [0; 3].map(|second| world.answers(second));
+    report(&mut slow, at).engines.clear();
+    sicken(&mut slow, at, FaultKind::DataDirectory);
+    assert_eq!(plan_after(&world, &slow, 3600), []);
+
+    report(&mut stuck, at).engines.clear();
+    sicken(&mut stuck, at, FaultKind::StoreHung);
+    sicken(&mut stuck, to, FaultKind::DataDirectory);
+    sicken(&mut stuck, third, FaultKind::DataDirectory);
+    assert_eq!(plan_after(&world, &stuck, 10), [Command::MoveEngine { volume, to }]);
+
+    // The only fit node lacks the key.
+    lost.known.remove(&at);
+    sicken(&mut lost, to, FaultKind::DataDirectory);
+    let mut observed = facts(&world, &lost).observed;
+    observed.silent_ms.insert(at, 10_000);
+    observed.keyless.insert((volume, third));
+    let commands = plan(&world.catalogue, &observed, RULES, ReplicaId::random);
+    assert_eq!(commands, [Command::MoveEngine { volume, to }]);
 }
 
 #[test]
