@@ -163,12 +163,14 @@ impl ClusterApi for ApiService {
                 ClusterView::collect(&self.context),
                 feature_level::status(&self.context.cluster)
             );
+            // Released clients parse only `nbd://` here, and add TLS themselves.
+            let plain = crate::uri::TlsPolicy::default();
             let status = Status {
                 security: auth::status_of(&self.context, &view.states),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 node: self.context.cluster.me.id.to_string(),
                 name: self.context.cluster.me.name.clone(),
-                listeners: self.listeners.iter().map(|it| view.tls.nbd_listener(it)).collect(),
+                listeners: self.listeners.iter().map(|it| plain.nbd_listener(it)).collect(),
                 cluster: view.cluster(),
                 feature_level: self.context.cluster.meta.cluster().map(|_| level),
                 conditions: Some(view.conditions.listed()),

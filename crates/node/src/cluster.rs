@@ -135,7 +135,10 @@ impl Cluster {
 
     /// The URI of an export on `node`, if that node serves NBD over TCP.
     pub(crate) fn nbd_uri(&self, node: NodeId, export: &str) -> Option<String> {
-        self.tls_policy().advertised_export(&self.catalogue().node(node)?.nbd, export)
+        // Another node may lack `--nbd-plain`, whereas every node of a secure cluster accepts TLS.
+        let nbd_plain = self.nbd_plain && node == self.me.id;
+        TlsPolicy { nbd_plain, ..self.tls_policy() }
+            .advertised_export(&self.catalogue().node(node)?.nbd, export)
     }
 
     /// Routes this node's queries to itself to `handler`, for as long as the caller keeps it.

@@ -65,7 +65,9 @@ impl TlsPolicy {
         }
     }
 
-    fn nbd_over_tcp(self, address: &str) -> String {
+    /// The URI of the NBD listener at `HOST:PORT`.
+    #[must_use]
+    pub fn nbd_over_tcp(self, address: &str) -> String {
         let scheme = if self.nbd_needs_tls(address) { "nbds" } else { "nbd" };
         format!("{scheme}://{address}")
     }

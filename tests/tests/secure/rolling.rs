@@ -119,6 +119,5 @@ fn an_insecure_cluster_warns_and_a_secured_one_sends_no_plaintext() {
     rig.start_with(0, &["--nbd-plain".into()]).unwrap();
     soon("plain NBD that was asked for", || plain_nbd().code == 0);
     assert_contains(&rig.run_ok("status"), &warning(NBD_PORT));
-    assert_contains(&rig.run_ok("status"), &nbds.replace("nbds", "nbd"));
     soon("its URI on the other node", || rig.ask(1, "volume show demo").out.contains("at nbd://"));
 }

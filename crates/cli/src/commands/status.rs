@@ -55,7 +55,11 @@ fn table(status: &Status, transfers: &[Transfer]) -> String {
     for note in status.conditions.iter().flatten().filter(|it| it.cause == Cause::Orphans) {
         let _ = writeln!(out, "UNLISTED: {} {}", printable(&note.summary), printable(&note.remedy));
     }
+    // A node with `--nbd-plain` accepts TLS too.
+    let tls = holdfast_node::uri::TlsPolicy { is_secure: status.security.secure, nbd_plain: false };
     for listener in &status.listeners {
+        let listener =
+            listener.strip_prefix("nbd://").map_or(listener.clone(), |it| tls.nbd_over_tcp(it));
         let _ = writeln!(out, "listening at {listener}");
     }
     let security = &status.security;

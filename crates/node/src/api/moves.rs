@@ -6,7 +6,7 @@ mod plan;
 use super::{errors, preconditions, read_only};
 use crate::cluster::{Cluster, runner::Retry};
 use holdfast_api::types::{ErrorBody, Expect, MoveVolume, RelayVolume};
-use holdfast_meta::{Command, Volume};
+use holdfast_meta::{Command, CommandOutcome, Volume};
 use holdfast_types::NodeId;
 use std::time::Duration;
 
@@ -38,11 +38,14 @@ pub(super) async fn move_engine(
         }
     }
     let delay = Box::pin(observe::delay(cluster, &volume, to)).await;
-    let (withdrawal, refusal) = plan::after_timeout(&cluster.catalogue(), &volume, to, &delay);
-    if let Some(command) = withdrawal {
-        cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+    if let Some(command) = plan::withdrawal(&cluster.catalogue(), &volume, to, &delay)
+        && let Ok(CommandOutcome::Volume(now)) = cluster.propose(command).await
+        && now.attached.is_some_and(|it| it.node == to)
+    {
+        // The handover came first, so the withdrawal would move the engine back.
+        let _ = cluster.propose(Command::MoveEngine { volume: volume.id, to }).await;
     }
-    Err(refusal.into())
+    Err(plan::timed_out(&cluster.catalogue(), &volume, to, &delay).into())
 }
 
 /// Refuses to take a volume from an engine that serves it for a node that could not. Any node may

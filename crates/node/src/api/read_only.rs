@@ -38,19 +38,21 @@ pub(super) async fn attach(
     expect: &Expect,
     node: NodeId,
 ) -> Result<ReadOnlyOutcome, ErrorBody> {
-    let (holder, command) = match plan::read_only(&cluster.catalogue(), volume, node)? {
+    let plan = plan::read_only(&cluster.catalogue(), volume, node);
+    if plan != Ok(ReadOnly::Held) {
+        preconditions::compare(cluster, volume, expect)?;
+    }
+    let (holder, command) = match plan? {
         ReadOnly::Held => {
             return served(cluster, volume, node, true)
                 .await
                 .map(|()| ReadOnlyOutcome::Served(None));
         }
         ReadOnly::Replace { idle } => {
-            return require_idle(cluster, volume, expect, idle)
-                .await
-                .map(|()| ReadOnlyOutcome::Unused);
+            return require_idle(cluster, volume, idle).await.map(|()| ReadOnlyOutcome::Unused);
         }
         ReadOnly::Join { holder, idle, command } => {
-            require_idle(cluster, volume, expect, idle).await?;
+            require_idle(cluster, volume, idle).await?;
             (holder, command)
         }
     };
@@ -74,14 +76,12 @@ pub(super) async fn attach(
     ))))
 }
 
-/// Checks the preconditions, and that no client is connected to `nodes`.
+/// Checks that no client is connected to `nodes`.
 async fn require_idle(
     cluster: &Cluster,
     volume: &Volume,
-    expect: &Expect,
     nodes: Vec<NodeId>,
 ) -> Result<(), ErrorBody> {
-    preconditions::compare(cluster, volume, expect)?;
     for node in nodes {
         let is_idle =
             || async move { cluster.usage(node, volume.id).await.clients.is_empty().then_some(()) };

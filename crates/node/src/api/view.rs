@@ -65,7 +65,7 @@ pub(super) struct ClusterView {
     presence: BTreeMap<NodeId, Presence>,
     /// Where nodes listen for iSCSI initiators.
     portals: Arc<Portals>,
-    pub(super) tls: uri::TlsPolicy,
+    tls: uri::TlsPolicy,
 }
 
 impl ClusterView {

@@ -16,7 +16,7 @@ impl MetricSources {
         let size = |disk: &DiskStatus<DriveId>| {
             space(disk).map_or(0.0, |space| (space.used_bytes + space.free_bytes) as f64)
         };
-        let each: [(&str, MetricKind, &str, Value<'_>); 14] = [
+        let each: [(&str, MetricKind, &str, Value<'_>); 15] = [
             (
                 "holdfast_disk_size_bytes",
                 MetricKind::Gauge,
@@ -40,6 +40,12 @@ impl MetricSources {
                 MetricKind::Gauge,
                 "Bytes in a disk's write-ahead log that have not been applied to the data area.",
                 &|disk| disk.log.size_bytes.saturating_sub(disk.log.free_bytes) as f64,
+            ),
+            (
+                "holdfast_disk_log_fullest_ratio",
+                MetricKind::Gauge,
+                "Usage of the fullest write-ahead log among a disk's shards, from 0 to 1.",
+                &|disk| f64::from(self.shard.fullest_log_percent[&disk.disk]) / 100.0,
             ),
             (
                 "holdfast_disk_operations_in_flight",

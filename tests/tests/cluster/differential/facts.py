@@ -12,7 +12,7 @@ LAYOUT = {
     r"(\w*disk\w*|nodes).(replicas|engines)": "they count the replicas and engines of stripes",
     r"replicas.(used_bytes|blocks)|moves.(freed_)?bytes": "a replica holds one stripe",
     r"\w*disk\w*.((used|snapshot|size|available|other|free|wal_free)_bytes|\w+_percent)"
-    r"|disk_(log_used_bytes|map_cache_(used|hits|misses)\w+|operation\w+|(size|used|map)_bytes).value": "each part has its own log, maps and reserves",
+    r"|disk_(log_used_bytes|log_fullest_ratio|map_cache_(used|hits|misses)\w+|operation\w+|(size|used|map)_bytes).value": "each part has its own log, maps and reserves",
 }
 # Those that also differ between two runs with the same layout.
 UNSTABLE = {

@@ -58,7 +58,7 @@ impl From<Refusal> for ErrorBody {
                 "repair the disk, or restart its node without it; then repeat the command"
             }
             Refusal::WouldReturnUndrained { disk, .. } => &format!(
-                "start the node first; if the disk will not return, run `{}` and repeat the command",
+                "start the node first; if the disk will not return, run `{}`, and repeat the command without --if-retired",
                 advice::undrain_disk(disk)
             ),
         };

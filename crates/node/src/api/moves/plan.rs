@@ -149,28 +149,41 @@ pub(super) struct Delay {
 }
 
 /// Withdraws a move whose target is at fault. It would otherwise interrupt the clients whenever that
-/// node recovers, long after the caller was told that it had failed.
-pub(super) fn after_timeout(
+/// node recovers, long after the caller was told that it had failed. `before` is the volume before
+/// the request. A move that another request or a release has made stays, or is restored.
+pub(super) fn withdrawal(
+    catalogue: &Catalogue,
+    before: &Volume,
+    to: NodeId,
+    delay: &Delay,
+) -> Option<Command> {
+    let now = catalogue.volume(before.id)?;
+    let is_own = now.engine_move == Some(to)
+        && before.engine_move != Some(to)
+        && now.shared_attachments == before.shared_attachments;
+    let is_at_fault = delay.is_target_silent || delay.lagging.contains(&to);
+    let earlier = before.engine_move.unwrap_or(now.attached?.node);
+    let unchanged = Precondition { epoch: Some(now.epoch), ..Precondition::default() };
+    let command = Command::MoveEngine { volume: now.id, to: earlier }.only_if(now.id, unchanged);
+    (is_own && is_at_fault).then_some(command)
+}
+
+pub(super) fn timed_out(
     catalogue: &Catalogue,
     volume: &Volume,
     to: NodeId,
     delay: &Delay,
-) -> (Option<Command>, Refusal) {
-    let (id, volume) = (volume.id, volume.name.clone());
-    let Some((at, epoch)) = catalogue.volume(id).and_then(|it| Some((it.attached?.node, it.epoch)))
-    else {
-        return (None, Refusal::Detached);
+) -> Refusal {
+    let Some(at) = catalogue.volume(volume.id).and_then(|it| it.attached) else {
+        return Refusal::Detached;
     };
-    let (node, lagging) =
-        (name_in(catalogue, at), delay.lagging.first().map(|it| name_in(catalogue, *it)));
-    if at == to {
-        return (None, Refusal::NotServing { volume, node, lagging });
+    let (is_withdrawn, volume) = (catalogue.moves_to(volume.id) != Some(to), volume.name.clone());
+    let node = name_in(catalogue, at.node);
+    let lagging = delay.lagging.first().map(|it| name_in(catalogue, *it));
+    match at.node == to {
+        true => Refusal::NotServing { volume, node, lagging },
+        false => Refusal::NotMoved { volume, node, lagging, is_withdrawn },
     }
-    let is_withdrawn = catalogue.moves_to(id) == Some(to)
-        && (delay.is_target_silent || delay.lagging.contains(&to));
-    let unchanged = Precondition { epoch: Some(epoch), ..Precondition::default() };
-    let withdrawal = Command::MoveEngine { volume: id, to: at }.only_if(id, unchanged);
-    (is_withdrawn.then_some(withdrawal), Refusal::NotMoved { volume, node, lagging, is_withdrawn })
 }
 
 #[cfg(test)]
@@ -212,7 +225,12 @@ mod tests {
             let delay =
                 Delay { lagging: lagging.map(node).into_iter().collect(), is_target_silent };
             let mut later = catalogue.clone();
-            if let (Some(withdrawal), _) = after_timeout(&catalogue, &volume, node(2), &delay) {
+            assert_eq!(
+                withdrawal(&catalogue, &volume, node(2), &delay),
+                None,
+                "an earlier request"
+            );
+            if let Some(withdrawal) = withdrawal(&catalogue, &attached(1).1, node(2), &delay) {
                 later.apply(&withdrawal).unwrap();
             }
             assert_eq!(later.moves_to(VOLUME).is_some(), remains, "{lagging:?} {is_target_silent}");
