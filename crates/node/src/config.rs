@@ -276,8 +276,8 @@ impl Config {
         match self.disks.is_empty() {
             _ if self.is_compute => Vec::new(),
             // A former storage node keeps its disk open, because it may still have replicas.
-            true if self.placement.is_tie_breaker && !self.data_dir.join("disk").exists() => {
-                Vec::new()
+            _ if self.placement.is_tie_breaker => {
+                self.disks.iter().filter(|it| it.path.exists()).cloned().collect()
             }
             true => vec![DiskConfig { path: self.data_dir.join("disk"), capacity_bytes: None }],
             false => self.disks.clone(),

@@ -171,7 +171,7 @@ fn reserved_stripes_revert_without_the_space_for_another_snapshot() {
 #[test]
 fn the_largest_reported_size_counts_the_trash_and_can_be_reserved() {
     for stripes in [1, 2] {
-        let rig = &start(if stripes == 1 { one_disk() } else { one_disk().divided(2) });
+        let rig = &start(if stripes == 1 { one_disk() } else { one_disk().striped(2) });
         rig.run("cluster defaults --trash 1h");
         assert_eq!(fill(rig, VOLUME, 128, 1), 128);
         rig.run("volume detach demo");

@@ -23,7 +23,9 @@ pub(super) async fn of(client: &Client, asked: Parameters) -> Result<(u64, u64),
     };
     let found = match client.capacity(query).await {
         // The parameters are invalid, or the node is of an earlier release. `CreateVolume` then decides.
-        Err(ClientError::Refused(error)) if error.code != ErrorCode::Unavailable => {
+        Err(ClientError::Refused(error))
+            if matches!(error.code, ErrorCode::Invalid | ErrorCode::NotFound) =>
+        {
             Capacity::default()
         }
         found => found?,

@@ -6,36 +6,52 @@ use crate::{
     context::NodeContext,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
-use holdfast_meta::{Catalogue, Command, ProposeError, ReplicaMember, Volume, placement::Need};
-use holdfast_types::{DiskId, ReplicaId, StripeId, VolumeId};
+use holdfast_meta::{
+    Command, MEMBERS_MAX, ProposeError, ReplicaMember, Volume,
+    placement::{Fit, Need},
+};
+use holdfast_types::ReplicaId;
 use std::time::Duration;
 
 /// How long a request waits for moves. With its other steps, it stays within a client's timeout.
-const MOVES_MAX: Duration = Duration::from_secs(30);
+const REQUEST_MAX: Duration = Duration::from_secs(30);
+/// How long its node goes on waiting. That is enough to copy a large replica.
+const MOVES_MAX: Duration = Duration::from_secs(24 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs `grow`, which gives a volume `size_bytes` and perhaps a reservation. If some of its disks lack the
+/// Runs `grow`, which gives a volume the size and the reservation of `after`. If some of its disks lack the
 /// room and others have it, the replicas move first. Nothing moves unless all of them then fit.
-pub(super) async fn with_moves<F: Future<Output = Result<(), ErrorBody>>>(
+///
+/// The growth outlasts the request, because the planner may move the replicas of the smaller volume back.
+pub(super) async fn with_moves<F: Future<Output = Result<(), ErrorBody>> + Send + 'static>(
     context: &NodeContext,
-    id: VolumeId,
-    (size_bytes, reserve): (u64, bool),
+    after: Volume,
+    grow: impl Fn() -> F + Send + Sync + 'static,
+) -> Result<(), ErrorBody> {
+    let refusal = match grow().await {
+        Err(refusal) if refusal.reason == Reason::NoPlace => refusal,
+        decided => return decided,
+    };
+    let message =
+        format!("replicas of volume {} are moving to disks that have the room", after.name);
+    let remedy = "the change takes effect when they have moved; repeat the request to confirm that";
+    let pending = ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InProgress);
+    let task = tokio::spawn(move_and_grow(context.clone(), after, refusal, grow));
+    tokio::time::timeout(REQUEST_MAX, task).await.ok().and_then(Result::ok).unwrap_or(Err(pending))
+}
+
+async fn move_and_grow<F: Future<Output = Result<(), ErrorBody>>>(
+    context: NodeContext,
+    after: Volume,
+    mut refusal: ErrorBody,
     grow: impl Fn() -> F,
 ) -> Result<(), ErrorBody> {
     let cluster = &context.cluster;
     let mut retry = Retry::every(POLL_INTERVAL).within(MOVES_MAX).pausing_first();
-    loop {
-        let refusal = match grow().await {
-            Err(refusal) if refusal.reason == Reason::NoPlace => refusal,
-            decided => return decided,
-        };
-        let facts = Box::pin(room::observe(context, &[], reserve)).await;
-        let Some(volume) = facts.catalogue.volume(id) else { return Err(refusal) };
-        let fit = facts.room().fit(Need::Growth { volume, size_bytes, reserve });
-        let Some(commands) = fit.ok().and_then(|it| plan(&facts.catalogue, volume, &it.moves))
-        else {
-            return Err(refusal);
-        };
+    // Each round moves one replica of each stripe, and a cancelled move may need another.
+    for _ in 0..2 * MEMBERS_MAX {
+        let facts = Box::pin(room::observe(&context, &[], after.settings.reserve)).await;
+        let Some(commands) = plan(&facts, &after) else { break };
         for command in commands {
             match cluster.propose(command).await {
                 // The set has changed, so the next round plans again.
@@ -43,41 +59,48 @@ pub(super) async fn with_moves<F: Future<Output = Result<(), ErrorBody>>>(
                 Err(error) => return Err(errors::refused(cluster, error)),
             }
         }
-        loop {
-            if !retry.next().await {
-                let message = format!(
-                    "replicas of volume {} are moving to disks that have the room",
-                    volume.name
-                );
-                let remedy = "repeat the request when `holdfast volume show` lists no learner";
-                return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy)
-                    .because(Reason::InProgress));
-            }
-            if !cluster.volume(id).is_some_and(|it| is_moving(&it)) {
-                break;
-            }
-        }
+        while retry.next().await && cluster.volume(after.id).is_some_and(|it| is_moving(&it)) {}
+        refusal = match grow().await {
+            Err(refusal) if refusal.reason == Reason::NoPlace => refusal,
+            decided => return decided,
+        };
     }
+    Err(refusal)
 }
 
-/// Whether an existing volume could get a reservation, perhaps after moves or with the trash's space.
-pub(super) async fn could_reserve(context: &NodeContext, id: VolumeId) -> bool {
-    let Some(volume) = context.cluster.volume(id) else { return false };
-    let need = Need::Growth { volume: &volume, size_bytes: volume.size_bytes, reserve: true };
-    Box::pin(RoomFacts::fit(|| room::observe(context, &[], true), need)).await.is_ok()
+/// Whether a volume could become `after`, perhaps after moves or with the trash's space.
+pub(super) async fn could_reserve(context: &NodeContext, after: &Volume) -> bool {
+    let patience =
+        |facts: &RoomFacts, most| if fit(facts, after).is_some() { Duration::ZERO } else { most };
+    let facts = Box::pin(RoomFacts::settled(|| room::observe(context, &[], true), patience)).await;
+    fit(&facts, after).is_some()
+}
+
+/// How the volume would become `after`. Both a claim and a move need a majority of each stripe's voters.
+fn fit(facts: &RoomFacts, after: &Volume) -> Option<Fit> {
+    let mut volume = facts.catalogue.volume(after.id)?.clone();
+    volume.settings.rules.clone_from(&after.settings.rules);
+    let has_majority = volume.stripes.iter().map(|it| &it.set.members).all(|voters| {
+        2 * voters.iter().filter(|it| facts.observed.disks.contains_key(&it.disk)).count()
+            > voters.len()
+    });
+    let (size_bytes, reserve) = (after.size_bytes, after.settings.reserve);
+    facts
+        .room()
+        .fit(Need::Growth { volume: &volume, size_bytes, reserve })
+        .ok()
+        .filter(|_| has_majority)
 }
 
 fn is_moving(volume: &Volume) -> bool {
     volume.stripes.iter().any(|it| !it.replica_moves.is_empty())
 }
 
-/// The commands that start the first of the `moves` of each stripe. There are none while earlier moves
+/// The commands that start the first move of each stripe. There are none while earlier moves
 /// last. It returns `None` if no move would help.
-fn plan(
-    catalogue: &Catalogue,
-    volume: &Volume,
-    moves: &[(StripeId, DiskId, DiskId)],
-) -> Option<Vec<Command>> {
+fn plan(facts: &RoomFacts, after: &Volume) -> Option<Vec<Command>> {
+    let (catalogue, moves) = (&facts.catalogue, fit(facts, after)?.moves);
+    let volume = catalogue.volume(after.id)?;
     if is_moving(volume) {
         return Some(Vec::new());
     }

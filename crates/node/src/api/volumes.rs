@@ -64,18 +64,21 @@ pub(super) async fn resize(
     check_size(resize.size_bytes).map_err(|refusal| refusal.answer(cluster))?;
     let volume = preconditions::volume(cluster, name, expect).await?;
     let command = Command::Resize { volume: volume.id, size_bytes: resize.size_bytes };
-    let reserve = volume.settings.reserve;
-    let grow = || async {
-        match reserve {
-            true => {
-                provisioning::claim_and_propose(cluster, &volume, expect, command.clone()).await
-            }
-            false => {
-                preconditions::propose(cluster, &volume, expect, command.clone()).await.map(drop)
+    let (handle, held, expect) = (cluster.clone(), volume.clone(), expect.clone());
+    let grow = move || {
+        let (cluster, volume, expect, command) =
+            (handle.clone(), held.clone(), expect.clone(), command.clone());
+        async move {
+            match volume.settings.reserve {
+                true => provisioning::claim_and_propose(&cluster, &volume, &expect, command).await,
+                false => {
+                    preconditions::propose(&cluster, &volume, &expect, command).await.map(drop)
+                }
             }
         }
     };
-    super::growth::with_moves(context, volume.id, (resize.size_bytes, reserve), grow).await?;
+    let after = Volume { size_bytes: resize.size_bytes, ..volume.clone() };
+    Box::pin(super::growth::with_moves(context, after, grow)).await?;
     let overcommit = stripes::overcommit_warning(cluster, volume.id, resize.size_bytes);
     Ok(both(overcommit, Some(wait_resized(cluster, &volume, resize.size_bytes).await.to_owned())))
 }

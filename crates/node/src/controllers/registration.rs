@@ -8,7 +8,8 @@ use crate::{
 use holdfast_engine::runtime::{DiskStatus, ShardStatus};
 use holdfast_meta::{
     Catalogue, Command, ComputeChange, DiskClaim, DiskSpec, FeatureLevel, MetaStatus, NodeSpec,
-    ProposeError, ProvisioningChange, REINSTALLED_TAG, Rejected, ReplicaLabel, TagOwner,
+    ProposeError, ProvisioningChange, REINSTALLED_TAG, Rejected, ReplicaLabel, SchedulingState,
+    TagOwner,
 };
 use holdfast_replica::VolumeReport;
 use holdfast_types::{DriveId, NodeId, advice};
@@ -254,18 +255,26 @@ async fn end_reinstallation(cluster: &Cluster) {
     }
 }
 
+/// The command that records whether a node is a tie-breaker. Below feature level 9, a cordon keeps
+/// replicas off its disks instead.
+fn role_change(catalogue: &Catalogue, node: NodeId, is_tie_breaker: bool) -> Option<Command> {
+    let held = catalogue.node(node).filter(|it| it.is_tie_breaker != is_tie_breaker)?;
+    if catalogue.feature_level() >= FeatureLevel::V9 {
+        return Some(Command::Provisioning(ProvisioningChange::TieBreaker(node, is_tie_breaker)));
+    }
+    let is_open = held.scheduling_state == SchedulingState::Full
+        && catalogue.drives().any(|it| it.node == node);
+    is_open.then_some(Command::SetSchedulingState { node, state: SchedulingState::Cordoned })
+}
+
 /// Publishes the configured role and tags of this node and its disks. The next call retries after a failure.
 pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig) {
     end_reinstallation(cluster).await;
     let catalogue = cluster.catalogue();
-    let (me, is_tie_breaker) = (cluster.me.id, placement.is_tie_breaker);
-    if catalogue.node(me).is_some_and(|it| it.is_tie_breaker != is_tie_breaker)
-        && catalogue.feature_level() >= FeatureLevel::V9
+    if let Some(role) = role_change(&catalogue, cluster.me.id, placement.is_tie_breaker)
+        && let Err(error) = cluster.propose(role).await
     {
-        let role = Command::Provisioning(ProvisioningChange::TieBreaker(me, is_tie_breaker));
-        if let Err(error) = cluster.propose(role).await {
-            return tracing::debug!(%error, "cannot register the node's role yet");
-        }
+        return tracing::debug!(%error, "cannot register the node's role yet");
     }
     let mine = catalogue.drives().filter(|disk| disk.node == cluster.me.id);
     let disks = mine.map(|disk| {

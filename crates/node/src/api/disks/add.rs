@@ -70,8 +70,7 @@ async fn add_here(
     is_anonymous: bool,
 ) -> Result<DriveId, ErrorBody> {
     let cluster = &context.cluster;
-    let is_tie_breaker =
-        cluster.catalogue().node(cluster.me.id).is_some_and(|it| it.is_tie_breaker);
+    let is_tie_breaker = context.placement.is_tie_breaker;
     let addition = plan::addition(
         add,
         Host { is_compute: cluster.meta.is_compute(), is_tie_breaker, is_anonymous },

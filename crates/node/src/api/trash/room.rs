@@ -44,6 +44,8 @@ pub(in crate::api) struct Opening {
     /// The catalogue in which those disks are open.
     pub(in crate::api) catalogue: Catalogue,
     working: BTreeSet<DiskId>,
+    /// Neither a reservation nor a limit applies, so any disk that opens will do.
+    takes_any_disk: bool,
 }
 
 impl Opening {
@@ -77,7 +79,10 @@ impl Opening {
             };
             // Another disk may have closed meanwhile, so that the trash would give way in vain.
             let is_in_vain = placement::check(&catalogue, request, &works).is_err();
-            if closed.is_empty() || is_in_vain || began.elapsed() > WAIT_MAX {
+            let is_ready = |disk: PartRef<'_>| self.working.contains(&disk.id) && is_open(disk);
+            let fits =
+                self.takes_any_disk && placement::check(&catalogue, request, &is_ready).is_ok();
+            if closed.is_empty() || fits || is_in_vain || began.elapsed() > WAIT_MAX {
                 return catalogue;
             }
             for disk in closed {
@@ -127,8 +132,13 @@ pub(in crate::api) async fn require_for_clone(
     if !is_limited || cluster.catalogue().trash().next().is_none() && !has_choice {
         return Ok(Fit::default());
     }
+    let takes_snapshot = takes_snapshot && source.has_reserved_space();
     let snapshots = Vec::from_iter(takes_snapshot.then(|| source.clone()));
     let fit = Box::pin(RoomFacts::fit(|| observe(context, &snapshots, reserve), need)).await;
+    // A new volume may start on a disk that is unavailable.
+    if !takes_snapshot && fit.as_ref().is_err_and(|it| it.nearest() == Some(Refusal::Unavailable)) {
+        return Ok(Fit::default());
+    }
     fit.map_err(|obstacle| match obstacle.nearest() {
         Some(Refusal::Reserved { .. } | Refusal::Unavailable) if takes_snapshot => {
             let message = format!(
@@ -147,12 +157,11 @@ pub(in crate::api) async fn opening(context: &NodeContext, wanted: Wanted<'_>) -
     let (catalogue, Wanted { request, fewest, stripes, reserve }) =
         (context.cluster.catalogue(), wanted);
     let is_open = |disk: PartRef<'_>| placement::accepts(&catalogue, disk, false);
+    let takes_any_disk = !reserve && catalogue.overcommit_percent().is_none();
     if catalogue.trash().next().is_none()
         || usize::from(request.replicas) > MEMBERS_MAX
         || catalogue.parts().all(|it| it.fullness == Fullness::Normal)
-        || !reserve
-            && catalogue.overcommit_percent().is_none()
-            && placement::check(&catalogue, request, &is_open).is_ok()
+        || takes_any_disk && placement::check(&catalogue, request, &is_open).is_ok()
     {
         return None;
     }
@@ -174,5 +183,5 @@ pub(in crate::api) async fn opening(context: &NodeContext, wanted: Wanted<'_>) -
         catalogue.apply(&Command::NoteFullness { disk, fullness: Fullness::Normal }).ok()?;
     }
     let working = facts.observed.spaces.into_keys().collect();
-    (!disks.is_empty()).then_some(Opening { disks, replicas, catalogue, working })
+    (!disks.is_empty()).then_some(Opening { disks, replicas, catalogue, working, takes_any_disk })
 }

@@ -10,7 +10,7 @@ use crate::{
 };
 use holdfast_meta::{
     Catalogue, Command, Creation, Drive, FillLimits, MEMBERS_MAX, NewVolume, PartRef, Rejected,
-    ReplicaMember, SchedulingState, VolumeSettings,
+    ReplicaMember, VolumeSettings,
     placement::{self, PlacementRequest, Wishes},
     repair_controller::{ObservedState, shortfall_bytes},
 };
@@ -233,7 +233,9 @@ impl Facts<'_> {
 
     fn blame_full_disks(&self, cause: Rejected) -> Refusal {
         let is_full = |drive: &&Drive| {
-            self.catalogue.scheduling_state(drive.node) == SchedulingState::Full
+            self.catalogue
+                .node(drive.node)
+                .is_some_and(|it| placement::admission(it).accepts(false))
                 && !drive.draining
                 && !drive.parts().any(|disk| self.is_open(disk))
         };

@@ -20,17 +20,13 @@ pub(in crate::api) async fn change(
     wanted: &VolumePatch,
 ) -> Result<Plan, ErrorBody> {
     let plan = observe_and_plan(&context.cluster, name, expect, wanted).await?;
-    let change = || apply(&context.cluster, &plan.after, expect, plan.entry.clone());
+    let request = (context.cluster.clone(), plan.after.clone(), expect.clone(), plan.patch.clone());
+    let change = move || {
+        let (cluster, volume, expect, patch) = request.clone();
+        async move { apply(&cluster, &volume, &expect, patch).await }
+    };
     match plan.patch.reserve == Some(true) {
-        true => {
-            Box::pin(growth::with_moves(
-                context,
-                plan.after.id,
-                (plan.after.size_bytes, true),
-                change,
-            ))
-            .await?
-        }
+        true => Box::pin(growth::with_moves(context, plan.after.clone(), change)).await?,
         false => change().await?,
     }
     Ok(plan)
@@ -48,7 +44,7 @@ pub(in crate::api) async fn rehearse(
     if !lower(cluster, &plan.after, plan.entry.clone()).await?.is_empty() {
         preconditions::compare(cluster, &plan.after, expect)?;
     }
-    if plan.patch.reserve == Some(true) && !growth::could_reserve(context, plan.after.id).await {
+    if plan.patch.reserve == Some(true) && !growth::could_reserve(context, &plan.after).await {
         return Err(Refusal::Reservation(plan.after.name).answer(cluster));
     }
     Ok(plan)
