@@ -84,7 +84,8 @@ impl NodeStates {
             || self.broken_paths().cut_off(catalogue, (volume, node), |_| true)
         {
             Fitness::Unfit
-        } else if self.known.contains_key(&node) && !self.errors.contains_key(&node) {
+        } else if self.vitals(node).is_some() {
+            // The vitals pass through every shard.
             Fitness::Fit
         } else {
             Fitness::Unknown

@@ -154,7 +154,9 @@ impl ClusterView {
             Focus::Cluster(_) => (None, catalogue.volumes_with_backups().collect()),
         };
         let mut topics = vec![Topic::Vitals, Topic::PathFaults, Topic::Waits, Topic::Exposure];
-        topics.extend((!with_backups.is_empty()).then_some(Topic::Transfers));
+        // The transfers of one volume have their own query, which does not grow with the others.
+        let has_transfers = only.is_none() && !with_backups.is_empty();
+        topics.extend(has_transfers.then_some(Topic::Transfers));
         let mut scope = scope_of_cluster(cluster, catalogue, Some(volumes));
         // Only the planner knows what keeps a drain from finishing, and it needs every volume.
         let drains = drains::remaining(catalogue);
@@ -164,8 +166,13 @@ impl ClusterView {
         }
         let view = Box::pin(Self::ask_with_details(context, catalogue, &scope, &topics)).await;
         let states = &view.states;
-        let transfers =
-            transfers::of_volumes(cluster, catalogue, &with_backups, Some(states)).await;
+        let transfers = transfers::of_volumes(
+            cluster,
+            catalogue,
+            &with_backups,
+            has_transfers.then_some(states),
+        )
+        .await;
         let drains = drains::with_obstacles(context, catalogue, states, drains);
         let (long_waits, cut_off_users, unknown_waits) =
             long_waits::by_volume(catalogue, states, scope.nodes());

@@ -141,6 +141,9 @@ fn the_tags_are_pinned() {
         "busy_disks connection_limit disk_paces duplicate_nodes orphans overdue reachable \
          rebuild_marks seeds unreachable unusable_files"
     );
+    let request = StateRequest::of([Topic::Report, Topic::PathFaults]);
+    let json = r#"{"topics":["Report","PathFaults"],"stripes":[]}"#;
+    assert_eq!(codec::encode(&PeerQuery::State(request)), codec::encode(&(31_u8, json)));
     assert_eq!(tags(&state["report"]), "disks version waiting");
     assert_eq!(tags(&state["waits"]), "cut_off_users longest_ms");
     assert_eq!(tags(&state["portals"]), "iscsi nvme");
