@@ -109,7 +109,7 @@ fn expand(key: &[u8]) -> LessSafeKey {
 /// written.
 pub struct Cipher {
     key: VolumeKey,
-    volume: StripeId,
+    stripe: StripeId,
     salt: Salt,
     /// The count of the last encrypted block. Counts start at 1, so that no block's metadata equals
     /// that of a hole.
@@ -122,10 +122,10 @@ pub struct Cipher {
 impl Cipher {
     /// Creates the cipher for a new engine.
     #[must_use]
-    pub fn new(key: VolumeKey, volume: StripeId, salt: Salt) -> Self {
+    pub fn new(key: VolumeKey, stripe: StripeId, salt: Salt) -> Self {
         let salt = if active(Mutant::SaltRepeated) { Salt([1; SALT_BYTES]) } else { salt };
-        let volume = key.owner.unwrap_or(volume);
-        Self { key, volume, salt, count: 0, working: Box::default(), oldest: 0 }
+        let stripe = key.owner.unwrap_or(stripe);
+        Self { key, stripe, salt, count: 0, working: Box::default(), oldest: 0 }
     }
 
     /// Encrypts the next version of `block` in place.
@@ -169,7 +169,7 @@ impl Cipher {
             self.oldest = (at + 1) % WORKING_KEYS_MAX;
         }
         let working = self.working[at].get_or_insert_with(|| {
-            let (volume, upper) = (self.volume.to_bytes(), name.1.to_le_bytes());
+            let (volume, upper) = (self.stripe.to_bytes(), name.1.to_le_bytes());
             let key = self.key.derive(&[b"holdfast blocks 1", &volume, &name.0, &upper]);
             WorkingKey(name, expand(key.as_ref()))
         });

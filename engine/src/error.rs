@@ -34,22 +34,22 @@ pub enum AttachError {
     NoDisk(DiskId),
     /// The only voter is on this node, but its replica was not found.
     #[error(
-        "replica {replica} of volume {volume} with {blocks} blocks is not on this disk; the disk may \
+        "replica {replica} of volume {stripe} with {blocks} blocks is not on this disk; the disk may \
          have been replaced or restored"
     )]
     NoReplica {
         /// The volume that could not be attached.
-        volume: StripeId,
+        stripe: StripeId,
         /// The missing replica.
         replica: ReplicaId,
         /// The requested size in blocks.
         blocks: u64,
     },
     /// The members do not form a valid replica set.
-    #[error("the members of volume {volume} are not a valid replica set: {why}")]
+    #[error("the members of volume {stripe} are not a valid replica set: {why}")]
     Members {
         /// The volume that could not be attached.
-        volume: StripeId,
+        stripe: StripeId,
         /// The rule that the member list violates.
         why: &'static str,
     },
@@ -60,10 +60,10 @@ pub enum AttachError {
     #[error("cannot get random bytes from the kernel; allow the system call getrandom")]
     NoRandomness,
     /// The engine stopped before it served.
-    #[error("volume {volume} cannot be served: {reason}")]
+    #[error("volume {stripe} cannot be served: {reason}")]
     Stopped {
         /// The volume that could not be attached.
-        volume: StripeId,
+        stripe: StripeId,
         /// The reason why the engine stopped.
         reason: StopReason,
     },
@@ -115,18 +115,18 @@ pub enum ResizeError {
     #[error("volume {0} is not attached here")]
     NotAttached(StripeId),
     /// The volume is already larger than the requested size.
-    #[error("volume {volume} has {blocks} blocks already; a volume cannot shrink")]
+    #[error("volume {stripe} has {blocks} blocks already; a volume cannot shrink")]
     Shrinks {
         /// The volume that was to be resized.
-        volume: StripeId,
+        stripe: StripeId,
         /// The current size in blocks.
         blocks: u64,
     },
     /// The engine stopped before the new size was committed; the next one commits it.
-    #[error("volume {volume} stopped before the resize completed: {reason}")]
+    #[error("volume {stripe} stopped before the resize completed: {reason}")]
     Stopped {
         /// The volume that was to be resized.
-        volume: StripeId,
+        stripe: StripeId,
         /// The reason why the engine stopped.
         reason: StopReason,
     },

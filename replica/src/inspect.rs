@@ -63,10 +63,10 @@ pub fn read_log(disk: &mut dyn Disk) -> Result<Dump, InspectError> {
 pub fn inspect(disk: &mut dyn Disk, deep: bool) -> Result<Inspection, InspectError> {
     let log = read_log(disk)?;
     let names = fsck(disk, &FsckOptions::default())?;
-    let volumes = names.volumes.iter().map(|v| (v.replica, v.volume)).collect();
+    let volumes = names.volumes.iter().map(|v| (v.replica, v.stripe)).collect();
     let live = LogOwnedData::of(&log, volumes);
     let store = if deep {
-        let skip = |volume: StripeId, block: BlockNo| live.blocks.contains(&(volume, block));
+        let skip = |stripe: StripeId, block: BlockNo| live.blocks.contains(&(stripe, block));
         fsck(disk, &FsckOptions { deep, skip: &skip, external: &live.slots })?
     } else {
         fsck(disk, &FsckOptions { external: &live.slots, ..FsckOptions::default() })?
@@ -107,14 +107,14 @@ impl LogOwnedData {
         }
         for EntryMeta { replica, body, .. } in metas() {
             match body {
-                EntryBody::Create { volume, .. } => {
-                    volumes.insert(replica, volume);
+                EntryBody::Create { stripe, .. } => {
+                    volumes.insert(replica, stripe);
                 }
                 EntryBody::Record { lsn, op: MetaOp::Write { range }, .. } => {
                     let known = committed.get(&replica).is_some_and(|known| lsn <= *known);
-                    let Some(volume) = volumes.get(&replica).filter(|_| known) else { continue };
+                    let Some(stripe) = volumes.get(&replica).filter(|_| known) else { continue };
                     let blocks = range.start.get()..range.end().get();
-                    live.blocks.extend(blocks.map(|block| (*volume, BlockNo::new(block))));
+                    live.blocks.extend(blocks.map(|block| (*stripe, BlockNo::new(block))));
                 }
                 EntryBody::Record { op: MetaOp::Fresh { slots, .. }, .. } => {
                     live.slots.extend(slots.iter().map(|slot| PhysSlot(*slot)));

@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, sync::Arc};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InventoriedReplica {
     /// The volume that the replica belongs to.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The id of the replica.
     pub replica: ReplicaId,
     /// The volume's history.
@@ -56,7 +56,7 @@ pub fn left_on(disk: &mut dyn Disk) -> Result<InventoriedDisk, InspectError> {
     let is_damaged = log.mark > log.end;
     let replica = |(state, snapshots): (crate::store::VolumeState, Vec<SnapshotReport>)| {
         let left = InventoriedReplica {
-            volume: state.volume,
+            stripe: state.stripe,
             replica: state.replica,
             history: state.history,
             blocks: state.blocks,
@@ -81,7 +81,7 @@ pub fn left_on(disk: &mut dyn Disk) -> Result<InventoriedDisk, InspectError> {
         take(&mut replicas, replica, body, is_damaged);
     }
     let mut replicas: Vec<_> = replicas.into_values().collect();
-    replicas.sort_by_key(|left| left.volume);
+    replicas.sort_by_key(|left| left.stripe);
     Ok(InventoriedDisk { disk: id, replicas })
 }
 
@@ -92,11 +92,11 @@ fn take(
     body: EntryBody,
     damaged: bool,
 ) {
-    if let EntryBody::Create { volume, history, blocks, .. } = body {
+    if let EntryBody::Create { stripe, history, blocks, .. } = body {
         let (promised, last_epoch, last, replica_label) = Default::default();
         let doubtful = damaged;
         all.entry(replica).or_insert(InventoriedReplica {
-            volume,
+            stripe,
             replica,
             history,
             blocks,

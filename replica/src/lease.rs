@@ -136,8 +136,8 @@ impl LeaseGranter {
     /// Registers a replica on a newly opened disk that promised `epoch` to an unknown node, and for
     /// which nothing has been granted since `since_ms`. Call this before answering any renewal. If
     /// the node has several copies of a volume, such as an abandoned one, the highest promise wins.
-    pub fn adopt(&mut self, since_ms: u64, volume: StripeId, epoch: Epoch) {
-        let known = self.volumes.get(&volume).map_or(Epoch::ZERO, |promised| promised.epoch);
+    pub fn adopt(&mut self, since_ms: u64, stripe: StripeId, epoch: Epoch) {
+        let known = self.volumes.get(&stripe).map_or(Epoch::ZERO, |promised| promised.epoch);
         if epoch <= known {
             return;
         }
@@ -145,9 +145,9 @@ impl LeaseGranter {
             true => Vec::new(),
             false => vec![OutstandingLease { to: None, until_ms: since_ms + self.lease_ms }],
         };
-        self.volumes.insert(volume, LatestPromise { epoch, to: Promisee::Unknown, debts });
+        self.volumes.insert(stripe, LatestPromise { epoch, to: Promisee::Unknown, debts });
         for holder in self.holders.values_mut() {
-            holder.fenced.insert(volume, epoch);
+            holder.fenced.insert(stripe, epoch);
         }
     }
 
@@ -156,20 +156,20 @@ impl LeaseGranter {
     ///
     /// Call this along with [`Self::adopt`] for a suspect replica, or instead of it for a missing
     /// disk that may hold one.
-    pub fn suspend(&mut self, since_ms: u64, volume: StripeId) {
-        self.unfloored.insert(volume, since_ms);
+    pub fn suspend(&mut self, since_ms: u64, stripe: StripeId) {
+        self.unfloored.insert(stripe, since_ms);
     }
 
     /// Sets `epoch` as the upper bound on the promises that a suspect replica may have lost. The
     /// replica is then treated as having promised that epoch before its disk was opened.
-    pub fn floor(&mut self, volume: StripeId, epoch: Epoch) {
-        let Some(since_ms) = self.unfloored.remove(&volume) else { return };
-        for (_, promised) in self.copies.get_mut(&volume).into_iter().flatten() {
+    pub fn floor(&mut self, stripe: StripeId, epoch: Epoch) {
+        let Some(since_ms) = self.unfloored.remove(&stripe) else { return };
+        for (_, promised) in self.copies.get_mut(&stripe).into_iter().flatten() {
             *promised = epoch.max(*promised);
         }
-        if self.volumes.get(&volume).is_none_or(|promised| promised.epoch < epoch) {
-            self.volumes.remove(&volume);
-            self.adopt(since_ms, volume, epoch);
+        if self.volumes.get(&stripe).is_none_or(|promised| promised.epoch < epoch) {
+            self.volumes.remove(&stripe);
+            self.adopt(since_ms, stripe, epoch);
         }
     }
 
@@ -180,45 +180,45 @@ impl LeaseGranter {
     }
 
     /// Records the promise of the volume's replica on `disk`, for [`Self::remove_copy`].
-    pub(crate) fn note_copy(&mut self, disk: DiskId, volume: StripeId, epoch: Epoch) {
-        let copies = self.copies.entry(volume).or_default();
+    pub(crate) fn note_copy(&mut self, disk: DiskId, stripe: StripeId, epoch: Epoch) {
+        let copies = self.copies.entry(stripe).or_default();
         copies.retain(|(other, _)| *other != disk);
         copies.push((disk, epoch));
     }
 
     /// Drops the state of a replica that has left `disk`. If the node has another replica of the
     /// volume, on whichever shard, the other replica's promise is adopted in the same step.
-    pub(crate) fn remove_copy(&mut self, now_ms: u64, disk: DiskId, volume: StripeId) {
-        let mut copies = self.copies.remove(&volume).unwrap_or_default();
+    pub(crate) fn remove_copy(&mut self, now_ms: u64, disk: DiskId, stripe: StripeId) {
+        let mut copies = self.copies.remove(&stripe).unwrap_or_default();
         copies.retain(|(other, _)| *other != disk);
-        let suspended_ms = self.unfloored.get(&volume).copied();
-        self.forget(volume);
+        let suspended_ms = self.unfloored.get(&stripe).copied();
+        self.forget(stripe);
         if let Some(epoch) = copies.iter().map(|(_, promised)| *promised).max() {
-            self.adopt(now_ms, volume, epoch);
-            self.unfloored.extend(suspended_ms.map(|since_ms| (volume, since_ms)));
-            self.copies.insert(volume, copies);
+            self.adopt(now_ms, stripe, epoch);
+            self.unfloored.extend(suspended_ms.map(|since_ms| (stripe, since_ms)));
+            self.copies.insert(stripe, copies);
         }
     }
 
     /// Drops the state of a deleted volume, which no engine can read from any more.
-    pub fn forget(&mut self, volume: StripeId) {
-        self.volumes.remove(&volume);
-        self.copies.remove(&volume);
-        self.unfloored.remove(&volume);
+    pub fn forget(&mut self, stripe: StripeId) {
+        self.volumes.remove(&stripe);
+        self.copies.remove(&stripe);
+        self.unfloored.remove(&stripe);
         for holder in self.holders.values_mut() {
-            holder.fenced.remove(&volume);
+            holder.fenced.remove(&stripe);
         }
     }
 
     /// Whether the replica may promise `epoch` to an engine on `node`. It may not if it has
     /// promised a higher epoch, or the same epoch to another node.
     #[must_use]
-    pub fn may_promise(&self, volume: StripeId, epoch: Epoch, node: NodeId) -> bool {
+    pub fn may_promise(&self, stripe: StripeId, epoch: Epoch, node: NodeId) -> bool {
         let other = |promised: &LatestPromise| match promised.to {
             Promisee::Node(to) => to != node,
             Promisee::Unknown | Promisee::Nobody => false,
         };
-        !self.volumes.get(&volume).is_some_and(|promised| {
+        !self.volumes.get(&stripe).is_some_and(|promised| {
             epoch < promised.epoch || epoch == promised.epoch && other(promised)
         })
     }
@@ -227,12 +227,12 @@ impl LeaseGranter {
     ///
     /// # Panics
     /// If [`Self::may_promise`] returns `false`.
-    pub fn promise(&mut self, now_ms: u64, volume: StripeId, epoch: Epoch, node: NodeId) {
-        assert!(self.may_promise(volume, epoch, node), "the promise conflicts with an earlier one");
+    pub fn promise(&mut self, now_ms: u64, stripe: StripeId, epoch: Epoch, node: NodeId) {
+        assert!(self.may_promise(stripe, epoch, node), "the promise conflicts with an earlier one");
         // A volume without an adopted or earlier promise has a new replica, which has no
         // outstanding leases.
         let blank = || LatestPromise { epoch, to: Promisee::Nobody, debts: Vec::new() };
-        let promised = self.volumes.entry(volume).or_insert_with(blank);
+        let promised = self.volumes.entry(stripe).or_insert_with(blank);
         let before = std::mem::replace(&mut promised.to, Promisee::Node(node));
         promised.epoch = epoch;
         promised.debts.retain(|debt| debt.until_ms > now_ms && debt.to != Some(node));
@@ -257,27 +257,27 @@ impl LeaseGranter {
                 owe(old, holder.as_ref().map_or(0, |holder| holder.granted_until_ms));
                 // A node that has not renewed yet learns of the fence with its first grant.
                 if let Some(holder) = holder {
-                    holder.fenced.insert(volume, epoch);
+                    holder.fenced.insert(stripe, epoch);
                 }
             }
             Promisee::Unknown => {
                 for (id, holder) in self.holders.iter_mut().filter(|(id, _)| **id != node) {
                     owe(*id, holder.granted_until_ms);
-                    holder.fenced.insert(volume, epoch);
+                    holder.fenced.insert(stripe, epoch);
                 }
             }
             Promisee::Nobody => {}
         }
         if let Some(holder) = self.holders.get_mut(&node) {
-            holder.fenced.remove(&volume);
+            holder.fenced.remove(&stripe);
         }
     }
 
     /// Returns how long the engine of `epoch` on `node` must wait for older leases to expire before
     /// it serves.
     #[must_use]
-    pub fn owed_ms(&self, now_ms: u64, volume: StripeId, epoch: Epoch, node: NodeId) -> u64 {
-        let Some(promised) = self.volumes.get(&volume) else { return 0 };
+    pub fn owed_ms(&self, now_ms: u64, stripe: StripeId, epoch: Epoch, node: NodeId) -> u64 {
+        let Some(promised) = self.volumes.get(&stripe) else { return 0 };
         if promised.epoch != epoch {
             // The replica has not promised this epoch, so this engine will not serve.
             return self.lease_ms;
@@ -287,8 +287,8 @@ impl LeaseGranter {
     }
 
     /// Records that the engine of `epoch` on `node` has stopped serving reads.
-    pub fn release(&mut self, volume: StripeId, epoch: Epoch, node: NodeId) {
-        if let Some(promised) = self.volumes.get_mut(&volume)
+    pub fn release(&mut self, stripe: StripeId, epoch: Epoch, node: NodeId) {
+        if let Some(promised) = self.volumes.get_mut(&stripe)
             && promised.epoch == epoch
             && promised.to == Promisee::Node(node)
         {
@@ -305,19 +305,19 @@ impl LeaseGranter {
         let holder = self.holders.entry(from).or_insert_with(|| {
             // A new holder may not know of any fence, so list every promise that is not to it.
             let others = volumes.iter().filter(|(_, promised)| promised.to != Promisee::Node(from));
-            let fenced = others.map(|(volume, promised)| (*volume, promised.epoch)).collect();
+            let fenced = others.map(|(stripe, promised)| (*stripe, promised.epoch)).collect();
             LeaseGrantee { granted_until_ms: 0, fenced }
         });
-        for (volume, epoch) in &renew.confirmed {
-            if holder.fenced.get(volume).is_some_and(|fenced| fenced <= epoch) {
-                holder.fenced.remove(volume);
-                if let Some(promised) = volumes.get_mut(volume) {
+        for (stripe, epoch) in &renew.confirmed {
+            if holder.fenced.get(stripe).is_some_and(|fenced| fenced <= epoch) {
+                holder.fenced.remove(stripe);
+                if let Some(promised) = volumes.get_mut(stripe) {
                     promised.debts.retain(|debt| debt.to != Some(from));
                 }
             }
         }
         let listed = holder.fenced.iter().take(FENCED_PER_GRANT_MAX);
-        let mut fenced: Vec<_> = listed.map(|(volume, epoch)| (*volume, *epoch)).collect();
+        let mut fenced: Vec<_> = listed.map(|(stripe, epoch)| (*stripe, *epoch)).collect();
         let all = fenced.len() == holder.fenced.len();
         let lease_ms = if all && self.unfloored.is_empty() { self.lease_ms } else { 0 };
         if mutant::active(Mutant::LeaseRenewedAfterFence) {

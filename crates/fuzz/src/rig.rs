@@ -102,34 +102,34 @@ impl FuzzedStore {
         self.disk_store.is_drained()
     }
 
-    pub(crate) fn create(&mut self, volume: StripeId, blocks: u64) {
+    pub(crate) fn create(&mut self, stripe: StripeId, blocks: u64) {
         let tag = self.tag();
-        let replica = ReplicaId::from_u128(u128::from_be_bytes(volume.to_bytes()) ^ 0xff00);
-        let new = NewVolume { volume, replica, history: HISTORY, blocks, encrypted: false };
+        let replica = ReplicaId::from_u128(u128::from_be_bytes(stripe.to_bytes()) ^ 0xff00);
+        let new = NewVolume { stripe, replica, history: HISTORY, blocks, encrypted: false };
         self.disk_store.create_volume(tag, &new);
         self.settle();
     }
 
     pub(crate) fn fence(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: u64,
     ) -> Option<Result<Promise, Refusal>> {
         let tag = self.tag();
-        self.disk_store.fence(tag, &records::fence(volume, epoch));
+        self.disk_store.fence(tag, &records::fence(stripe, epoch));
         self.wait(pick!(Event::Promised { tag: of, result } if *of == tag => result.clone()))
     }
 
     /// Reads a range and returns each block's fill byte. Panics if a block is not uniformly filled.
     pub(crate) fn read(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: u64,
         at: u64,
         range: BlockRange,
     ) -> Option<Result<Vec<u8>, ReadError>> {
         let tag = self.tag();
-        self.disk_store.read(tag, volume, Epoch::new(epoch), Lsn::new(at), range);
+        self.disk_store.read(tag, stripe, Epoch::new(epoch), Lsn::new(at), range);
         self.wait(|event| match event {
             Event::Read { tag: of, result } if *of == tag => {
                 Some(result.clone().map(|it| fills(&it)))
@@ -139,8 +139,8 @@ impl FuzzedStore {
     }
 
     /// Appends records in epoch 1 after the LSN `prev`, which also becomes the commit LSN.
-    pub(crate) fn append(&mut self, volume: StripeId, prev: u64, ops: Vec<RecordOp>) {
-        self.disk_store.append(records::append(volume, 1, (prev, prev.min(1)), ops));
+    pub(crate) fn append(&mut self, stripe: StripeId, prev: u64, ops: Vec<RecordOp>) {
+        self.disk_store.append(records::append(stripe, 1, (prev, prev.min(1)), ops));
         self.settle();
     }
 }

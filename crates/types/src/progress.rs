@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgressReport {
     /// The stripe whose engine reports.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The history that the LSNs belong to.
     pub history: HistoryId,
     /// The generation of the replica set that the engine uses.

@@ -65,7 +65,7 @@ impl<'a> BodyReader<'a> {
         self.counter().map(Epoch::new)
     }
 
-    pub(crate) fn volume(&mut self) -> Result<StripeId, BodyError> {
+    pub(crate) fn stripe(&mut self) -> Result<StripeId, BodyError> {
         self.take().map(StripeId::from_bytes)
     }
 

@@ -103,7 +103,7 @@ impl Record {
 #[derive(Debug)]
 pub struct Append {
     /// The volume that the records belong to.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The volume's history identifier.
     pub history: HistoryId,
     /// The engine's epoch.
@@ -127,7 +127,7 @@ pub struct Append {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
     /// The volume that the records belong to.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The epoch of the appends.
     pub epoch: Epoch,
     /// The stream session of the appends.
@@ -189,7 +189,7 @@ pub enum Refusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// The volume whose older engines are to be rejected.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The volume's history identifier.
     pub history: HistoryId,
     /// The epoch that the metadata group granted.
@@ -205,7 +205,7 @@ pub struct Fence {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promise {
     /// The volume that the promise applies to.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The epoch promised.
     pub epoch: Epoch,
     /// Epoch of the last record held.
@@ -233,7 +233,7 @@ pub struct Promise {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Truncate {
     /// The volume whose log is truncated.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The engine's epoch.
     pub epoch: Epoch,
     /// The last record to keep.

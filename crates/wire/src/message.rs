@@ -124,7 +124,7 @@ fn put_to_replica(message: &ToReplica, into: &mut Vec<u8>, payload: impl FnMut(&
         ToReplica::Fence(fence, session) => serde(&(fence, session), into),
         ToReplica::Truncate(truncate) => serde(truncate, into),
         ToReplica::Append(append) => {
-            into.bytes(&append.volume.to_bytes());
+            into.bytes(&append.stripe.to_bytes());
             into.bytes(&append.history.to_bytes());
             into.number(append.epoch.get());
             into.number(append.generation.get());
@@ -159,7 +159,7 @@ fn put_from_replica(message: &FromReplica, into: &mut Vec<u8>, payload: impl FnM
         FromReplica::Promised(result) => serde(result, into),
         FromReplica::Truncated(result) => serde(result, into),
         FromReplica::Ack(ack) => {
-            into.bytes(&ack.volume.to_bytes());
+            into.bytes(&ack.stripe.to_bytes());
             into.number(ack.epoch.get());
             into.number(ack.session.0);
             into.number(ack.durable_lsn.get());
@@ -288,7 +288,7 @@ pub(crate) fn take(
         Kind::Failed => return Ok(Frame::Answer(CatchUpResponse::Failed(value(body)?))),
         Kind::Append => {
             let mut append = Append {
-                volume: read.volume()?,
+                stripe: read.stripe()?,
                 history: read.history()?,
                 epoch: read.epoch()?,
                 generation: Generation::new(read.counter()?),
@@ -330,7 +330,7 @@ pub(crate) fn take(
         }),
         Kind::Release => Frame::ToReplica(ToReplica::Release(read.epoch()?)),
         Kind::Ack => Frame::FromReplica(FromReplica::Ack(Ack {
-            volume: read.volume()?,
+            stripe: read.stripe()?,
             epoch: read.epoch()?,
             session: StreamSession(read.u64()?),
             durable_lsn: read.lsn()?,

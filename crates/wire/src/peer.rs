@@ -20,14 +20,14 @@ pub enum HelloPurpose {
     /// [`crate::FromReplica`].
     Stream {
         /// The volume that the replica belongs to.
-        volume: StripeId,
+        stripe: StripeId,
         /// The replica that receives the stream.
         replica: ReplicaId,
     },
     /// A catch-up in which the connecting node is the sink (see [`crate::catchup`]).
     CatchUp {
         /// The volume that the replica belongs to.
-        volume: StripeId,
+        stripe: StripeId,
         /// The source replica.
         replica: ReplicaId,
     },
@@ -35,12 +35,12 @@ pub enum HelloPurpose {
     /// extended headers.
     Volume {
         /// The volume whose engine receives the requests.
-        volume: StripeId,
+        stripe: StripeId,
     },
     /// Like `Volume`, for a volume that has persistent reservations or a numbered attachment.
     Reserved {
         /// The volume whose engine receives the requests.
-        volume: StripeId,
+        stripe: StripeId,
         /// The relay's reservation fence counter
         /// ([`Reservations::fence`](holdfast_types::reservations::Reservations::fence)). The relay
         /// forwards no request whose rights were revoked up to that value.

@@ -199,7 +199,7 @@ pub struct FrozenMap {
     /// The snapshot that the map was frozen for.
     pub id: SnapshotId,
     /// The snapshot's volume. The ancestors of a clone belong to other volumes.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The history that `lsn` belongs to.
     pub history: HistoryId,
     /// The LSN of the snapshot's record.

@@ -36,9 +36,9 @@ impl Fencer<'_> {
     /// Sends a fence to a member under a new stream session.
     fn fence(&mut self, id: MemberId) {
         let Some(session) = self.members.open_stream(id, self.time.now) else { return };
-        let VolumeSettings { id: volume, history, epoch, node, .. } = *self.volume;
+        let VolumeSettings { id: stripe, history, epoch, node, .. } = *self.volume;
         let fence =
-            Fence { volume, history, epoch, node, encrypted: self.encryption.is_encrypted() };
+            Fence { stripe, history, epoch, node, encrypted: self.encryption.is_encrypted() };
         self.out.push(EngineCommand::Fence { member: id, fence, session });
     }
 

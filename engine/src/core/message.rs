@@ -16,7 +16,7 @@ use std::time::Instant;
 /// The configuration of an engine.
 pub struct EngineConfig {
     /// The volume that the engine serves.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The volume's history identifier. Replicas of another history refuse the engine.
     pub history: HistoryId,
     /// The node that the engine runs on, to which members grant their leases.

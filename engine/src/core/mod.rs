@@ -171,7 +171,7 @@ impl EngineCore {
             log: Log::new(config.blocks),
             members: Members::default(),
             set: ReplicaSet::new(config.target, config.shrink_after_ms),
-            encryption: EncryptionState::new(config.encryption, config.volume, config.salt),
+            encryption: EncryptionState::new(config.encryption, config.stripe, config.salt),
             requests: Requests::default(),
             snapshots: Snapshots::default(),
             tap: tap::TapWriter::default(),

@@ -199,7 +199,7 @@ impl LogRecovery<'_> {
 
     /// Compares a fenced member's log with the engine's, and truncates it where they diverge.
     pub(super) fn reconcile_log(&mut self, id: MemberId) -> Result<VoteChange, StopReason> {
-        let (volume, epoch, last, now) =
+        let (stripe, epoch, last, now) =
             (self.volume.id, self.volume.epoch, self.log.last(), self.time.now);
         let Some(member) = self.members.get_mut(id) else { return Ok(VoteChange::Same) };
         let Some(promise) = &member.promise else { return Ok(VoteChange::Same) };
@@ -221,7 +221,7 @@ impl LogRecovery<'_> {
         member.next = common.next();
         if tail {
             member.step(LinkState::Truncating, now);
-            let truncate = Truncate { volume, epoch, last: common };
+            let truncate = Truncate { stripe, epoch, last: common };
             self.out.push(EngineCommand::Truncate { member: id, truncate });
             Ok(VoteChange::Same)
         } else {
@@ -339,7 +339,7 @@ mod tests {
 
     fn common(ours: &[(u64, u64)], last: u64, theirs: &[(u64, u64)], their_last: u64) -> u64 {
         let promise = Promise {
-            volume: StripeId::from_u128(1),
+            stripe: StripeId::from_u128(1),
             epoch: Epoch::new(9),
             last_epoch: Epoch::ZERO,
             last_lsn: Lsn::new(their_last),

@@ -221,7 +221,7 @@ impl LogSender<'_> {
         member.note_commit_sent(self.log.commit(), self.time.boot_ms);
         member.introduced = true;
         let append = Append {
-            volume: self.volume.id,
+            stripe: self.volume.id,
             history: self.volume.history,
             epoch: self.volume.epoch,
             generation: self.set.generation(),

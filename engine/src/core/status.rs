@@ -63,7 +63,7 @@ impl EngineCore {
         // A later engine may truncate uncommitted records, so they are no part of a bound.
         let held = |id| Some((replica(id)?, self.members.get(id)?.matched.min(commit)));
         (Lsn::ZERO < first && first <= commit).then(|| ProgressReport {
-            volume: self.volume.id,
+            stripe: self.volume.id,
             history: self.volume.history,
             generation: self.set.generation(),
             span: EpochSpan { epoch: self.volume.epoch, first },
@@ -74,7 +74,7 @@ impl EngineCore {
 
     /// Returns the volume's identifier.
     #[must_use]
-    pub fn volume(&self) -> StripeId {
+    pub fn stripe(&self) -> StripeId {
         self.volume.id
     }
 

@@ -20,7 +20,7 @@ pub(super) struct VolumeSettings {
 impl VolumeSettings {
     pub(super) fn new(config: &EngineConfig) -> Self {
         Self {
-            id: config.volume,
+            id: config.stripe,
             history: config.history,
             node: config.node,
             epoch: Epoch::ZERO,

@@ -48,7 +48,7 @@ impl VolumeRuntime {
     }
 
     pub(super) fn id(&self) -> StripeId {
-        self.request_queue.volume()
+        self.request_queue.stripe()
     }
 
     pub(super) fn attached_volume(&self) -> AttachedVolumeNo {

@@ -56,13 +56,13 @@ impl ShardHandle {
 }
 
 impl Shard {
-    fn running(&self, volume: StripeId, epoch: Epoch) -> Option<Rc<VolumeRuntime>> {
-        self.inner.attached(volume).filter(|it| it.epoch == epoch && !it.is_stopped())
+    fn running(&self, stripe: StripeId, epoch: Epoch) -> Option<Rc<VolumeRuntime>> {
+        self.inner.attached(stripe).filter(|it| it.epoch == epoch && !it.is_stopped())
     }
 
     /// Returns the time, if the engine of `epoch` has a lease.
-    fn leased_now_ms(&self, volume: StripeId, epoch: Epoch) -> Option<u64> {
-        let number = self.running(volume, epoch)?.attached_volume();
+    fn leased_now_ms(&self, stripe: StripeId, epoch: Epoch) -> Option<u64> {
+        let number = self.running(stripe, epoch)?.attached_volume();
         let (mut core, now_ms) = (self.inner.core.borrow_mut(), self.inner.clock.now_ms());
         core.update_leases(number);
         core.engine(number)?.has_lease(now_ms).then_some(now_ms)

@@ -156,8 +156,8 @@ impl ShardState {
     }
 
     /// Returns an attached volume, including one whose engine has stopped by itself.
-    pub(super) fn attached(&self, volume: StripeId) -> Option<Rc<VolumeRuntime>> {
-        let attached_volume = self.core.borrow().attached_volume_of(volume)?;
+    pub(super) fn attached(&self, stripe: StripeId) -> Option<Rc<VolumeRuntime>> {
+        let attached_volume = self.core.borrow().attached_volume_of(stripe)?;
         self.attached.borrow().get(&attached_volume).cloned()
     }
 

@@ -166,11 +166,11 @@ impl ShardHandle {
     pub async fn delete_replica(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
     ) -> Result<(), ReplicaError> {
         self.of_disk(disk)
-            .run(move |shard| async move { shard.delete_replica(disk, volume, replica).await })
+            .run(move |shard| async move { shard.delete_replica(disk, stripe, replica).await })
             .await?
     }
 
@@ -180,20 +180,20 @@ impl ShardHandle {
     pub async fn set_floor(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<(), ReplicaError> {
         self.of_disk(disk)
-            .run(move |shard| async move { shard.set_floor(disk, volume, replica, epoch).await })
+            .run(move |shard| async move { shard.set_floor(disk, stripe, replica, epoch).await })
             .await?
     }
 
     /// Declares that the volume's local replica cannot have promised an epoch above `epoch`, so
     /// that it no longer blocks lease grants. [`Self::set_floor`] includes this. Call it directly
     /// for a replica whose disk is not open.
-    pub async fn floor_leases(&self, volume: StripeId, epoch: Epoch) -> Result<(), ShardGone> {
-        self.first().run(move |shard| async move { shard.floor_leases(volume, epoch) }).await
+    pub async fn floor_leases(&self, stripe: StripeId, epoch: Epoch) -> Result<(), ShardGone> {
+        self.first().run(move |shard| async move { shard.floor_leases(stripe, epoch) }).await
     }
 
     /// Suspends all lease grants until the promised epochs of these volumes are known. Their local
@@ -204,8 +204,8 @@ impl ShardHandle {
 
     /// Declares that the metadata group has deleted a volume, so that it no longer blocks lease
     /// grants.
-    pub async fn forget_leases(&self, volume: StripeId) -> Result<(), ShardGone> {
-        self.first().run(move |shard| async move { shard.forget_leases(volume) }).await
+    pub async fn forget_leases(&self, stripe: StripeId) -> Result<(), ShardGone> {
+        self.first().run(move |shard| async move { shard.forget_leases(stripe) }).await
     }
 
     /// Like [`Self::delete_replica`], but also deletes a suspect replica with a damaged log. Use it
@@ -213,11 +213,11 @@ impl ShardHandle {
     pub async fn discard_replica(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
     ) -> Result<(), ReplicaError> {
         self.of_disk(disk)
-            .run(move |shard| async move { shard.discard_replica(disk, volume, replica).await })
+            .run(move |shard| async move { shard.discard_replica(disk, stripe, replica).await })
             .await?
     }
 
@@ -226,13 +226,13 @@ impl ShardHandle {
     pub async fn reset_replica(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<(), ReplicaError> {
         self.of_disk(disk)
             .run(
-                move |shard| async move { shard.reset_replica(disk, volume, replica, epoch).await },
+                move |shard| async move { shard.reset_replica(disk, stripe, replica, epoch).await },
             )
             .await?
     }
@@ -273,7 +273,7 @@ impl ShardHandle {
         let mut voters = attach.replicas.members.iter().filter(|member| member.voter);
         let only = voters.next().filter(|_| voters.next().is_none());
         let unopened = only.copied().filter(|it| self.0.routes.lock().disks.get(it.disk).is_none());
-        self.of_stripe(attach.volume)
+        self.of_stripe(attach.stripe)
             .run(move |shard| async move {
                 match unopened.filter(|voter| voter.node == shard.inner.node) {
                     Some(voter) => Err(AttachError::NoDisk(voter.disk)),
@@ -356,8 +356,8 @@ impl ShardHandle {
     /// connections.
     pub async fn accept(&self, connection: DetachedStream, hello: Hello) -> Result<(), ShardGone> {
         let thread = match hello.purpose {
-            HelloPurpose::Stream { volume, replica }
-            | HelloPurpose::CatchUp { volume, replica } => self.of_replica(volume, replica).await,
+            HelloPurpose::Stream { stripe, replica }
+            | HelloPurpose::CatchUp { stripe, replica } => self.of_replica(stripe, replica).await,
             _ => self.first(),
         };
         thread.spawn(move |shard| async move { shard.accept(connection, hello).await }).await
@@ -366,13 +366,13 @@ impl ShardHandle {
     /// Finds the shard that holds a replica, or else returns the first shard, which refuses the
     /// connection. A greeting names no disk, so this asks all shards and returns as soon as one
     /// reports the replica.
-    async fn of_replica(&self, volume: StripeId, replica: ReplicaId) -> &ShardThread {
+    async fn of_replica(&self, stripe: StripeId, replica: ReplicaId) -> &ShardThread {
         if self.count() == 1 {
             return self.first();
         }
         let holds = move |shard: Shard| async move {
             let core = shard.inner.core.borrow();
-            core.holds(volume, replica).then(|| shard.index())
+            core.holds(stripe, replica).then(|| shard.index())
         };
         let mut answers = FuturesUnordered::new();
         self.0.threads.iter().for_each(|thread| answers.push(thread.run(holds)));
@@ -409,15 +409,15 @@ impl ShardHandle {
     pub async fn hold(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         for_ms: u64,
     ) -> Result<Lsn, ReplicaError> {
-        self.of_disk(disk).run(move |shard| async move { shard.hold(disk, volume, for_ms) }).await?
+        self.of_disk(disk).run(move |shard| async move { shard.hold(disk, stripe, for_ms) }).await?
     }
 
     /// Ends a hold.
-    pub async fn release(&self, disk: DiskId, volume: StripeId) -> Result<(), ReplicaError> {
-        self.of_disk(disk).run(move |shard| async move { shard.release(disk, volume) }).await?
+    pub async fn release(&self, disk: DiskId, stripe: StripeId) -> Result<(), ReplicaError> {
+        self.of_disk(disk).run(move |shard| async move { shard.release(disk, stripe) }).await?
     }
 
     /// Returns digests of a replica's contents at an LSN, read back from its disk
@@ -425,13 +425,13 @@ impl ShardHandle {
     pub async fn digest(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         at: Lsn,
         from: SlotNo,
         count: u64,
     ) -> Result<Result<Vec<SlotDigest>, ReadError>, ReplicaError> {
         self.of_disk(disk)
-            .run(move |shard| async move { shard.digest(disk, volume, at, from, count).await })
+            .run(move |shard| async move { shard.digest(disk, stripe, at, from, count).await })
             .await?
     }
 

@@ -60,9 +60,9 @@ impl ServerSockets {
     pub(super) fn streams(&self) -> Vec<StreamStatus> {
         let conns = self.conns.borrow();
         let streams = conns.values().filter_map(|conn| {
-            let (volume, replica) = conn.stream?;
+            let (stripe, replica) = conn.stream?;
             let queued_bytes = conn.link.queued_bytes();
-            Some(StreamStatus { volume, replica, from: conn.from, queued_bytes })
+            Some(StreamStatus { stripe, replica, from: conn.from, queued_bytes })
         });
         streams.collect()
     }
@@ -81,11 +81,11 @@ impl ShardState {
                 return;
             }
             HelloPurpose::Pair => return self.grant(stream, from).await,
-            HelloPurpose::Stream { volume, replica } => {
-                self.open(stream, &hello, volume, replica, KindSet::TO_REPLICA)
+            HelloPurpose::Stream { stripe, replica } => {
+                self.open(stream, &hello, stripe, replica, KindSet::TO_REPLICA)
             }
-            HelloPurpose::CatchUp { volume, replica } => {
-                self.open(stream, &hello, volume, replica, KindSet::QUESTION)
+            HelloPurpose::CatchUp { stripe, replica } => {
+                self.open(stream, &hello, stripe, replica, KindSet::QUESTION)
             }
         };
         if let Err((mut stream, reason)) = refused {
@@ -99,7 +99,7 @@ impl ShardState {
         self: &Rc<Self>,
         stream: Stream,
         &Hello { from, version, .. }: &Hello,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         kinds: KindSet,
     ) -> Result<(), (Stream, String)> {
@@ -111,8 +111,8 @@ impl ShardState {
         let is_stream = kinds == KindSet::TO_REPLICA;
         let mut core = self.core.borrow_mut();
         let opened = match is_stream {
-            true => core.open_stream(conn, volume, replica, from),
-            false => core.open_source(conn, volume, replica, from, version),
+            true => core.open_stream(conn, stripe, replica, from),
+            false => core.open_source(conn, stripe, replica, from, version),
         };
         if let Err(refusal) = opened {
             return Err((stream, refusal.to_string()));
@@ -120,7 +120,7 @@ impl ShardState {
         let (pool, outgoing) = (self.pool.clone(), self.outgoing.clone());
         let link = Link::new(stream, pool, kinds, outgoing);
         link.push(&Frame::Welcome(Welcome::Accepted { node: self.node }));
-        let stream = is_stream.then_some((volume, replica));
+        let stream = is_stream.then_some((stripe, replica));
         inbound
             .conns
             .borrow_mut()
@@ -138,7 +138,7 @@ impl ShardState {
             };
             let unsent = |bytes| arrived(ServerInput::Unsent(conn, bytes as u64));
             let why = link.run_reporting(take, unsent).await;
-            tracing::debug!(%volume, %replica, peer = %from, why, "a connection from another node ended");
+            tracing::debug!(volume = %stripe, %replica, peer = %from, why, "a connection from another node ended");
             inner.inbound.conns.borrow_mut().remove(&conn);
             arrived(ServerInput::Closed(conn));
         });
@@ -150,10 +150,10 @@ impl ShardState {
 pub(super) async fn fetch(
     inner: Rc<ShardState>,
     pull: PullId,
-    volume: StripeId,
+    stripe: StripeId,
     source: CatchUpSource,
 ) {
-    let purpose = HelloPurpose::CatchUp { volume, replica: source.replica };
+    let purpose = HelloPurpose::CatchUp { stripe, replica: source.replica };
     let why = match inner.connect(source.node, purpose).await {
         Err(error) => error.to_string(),
         Ok(stream) => {

@@ -7,8 +7,8 @@ use holdfast_types::{DiskId, StripeId};
 impl Shard {
     /// Returns a volume's status, or `None` if it has no engine on this shard.
     #[must_use]
-    pub fn volume_status(&self, volume: StripeId) -> Option<VolumeStatus> {
-        let attached = self.inner.attached(volume)?;
+    pub fn volume_status(&self, stripe: StripeId) -> Option<VolumeStatus> {
+        let attached = self.inner.attached(stripe)?;
         attached.status(self.index(), &mut self.inner.core.borrow_mut(), self.inner.clock.now_ms())
     }
 
@@ -29,7 +29,7 @@ impl Shard {
         let peers = inner.peers_status();
         let attached: Vec<_> = match only {
             None => inner.attached.borrow().values().cloned().collect(),
-            Some(only) => only.iter().filter_map(|volume| inner.attached(*volume)).collect(),
+            Some(only) => only.iter().filter_map(|stripe| inner.attached(*stripe)).collect(),
         };
         let (mut core, now_ms) = (inner.core.borrow_mut(), inner.clock.now_ms());
         let volumes =
@@ -50,7 +50,7 @@ impl Shard {
             Some(device.status(self.index(), core.disk_store(at)?, only))
         });
         let pulls = core.pulls().into_iter();
-        let pulls = pulls.filter(|pull| only.is_none_or(|only| only.contains(&pull.volume)));
+        let pulls = pulls.filter(|pull| only.is_none_or(|only| only.contains(&pull.stripe)));
         ShardStatus {
             disks: disks.collect(),
             volumes,
@@ -82,8 +82,8 @@ impl Shard {
     }
 
     /// Resolves when the volume's current engine has stopped, or at once if it has none.
-    pub async fn engine_stopped(&self, volume: StripeId) {
-        if let Some(attached) = self.inner.attached(volume) {
+    pub async fn engine_stopped(&self, stripe: StripeId) {
+        if let Some(attached) = self.inner.attached(stripe) {
             attached.stopped().await;
         }
     }

@@ -52,7 +52,7 @@ impl IoTotals {
 #[derive(Clone, Copy, Debug)]
 pub struct VolumeLoad {
     /// The volume that was measured.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The index of the shard that runs the volume's engine.
     pub shard: usize,
     /// The requests that the volume has completed since the previous [`Shard::take_volume_loads`].
@@ -124,7 +124,7 @@ impl Shard {
             let totals = IoTotals::new(engine.counters(), engine.latencies());
             let io = totals.since(runtime.sampled.replace(totals));
             let load = VolumeLoad {
-                volume: runtime.id(),
+                stripe: runtime.id(),
                 shard: self.index(),
                 io,
                 in_flight: engine.in_flight(),
@@ -163,9 +163,9 @@ impl Shard {
 
     /// Lists the disks whose lack of write-ahead log space currently blocks the volume's writes.
     #[must_use]
-    pub fn disks_blocking_writes(&self, volume: StripeId) -> Vec<DiskId> {
+    pub fn disks_blocking_writes(&self, stripe: StripeId) -> Vec<DiskId> {
         let core = self.inner.core.borrow();
-        let Some(no) = core.attached_volume_of(volume) else { return Vec::new() };
+        let Some(no) = core.attached_volume_of(stripe) else { return Vec::new() };
         let members =
             core.engine(no).into_iter().flat_map(|it| it.members_blocking_writes().iter());
         members.filter_map(|member| Some(core.member(no, member)?.disk)).collect()
@@ -184,9 +184,9 @@ impl Shard {
     pub fn long_waits(&self, at_least: Duration) -> Vec<(StripeId, Duration)> {
         let (core, now) = (self.inner.core.borrow(), self.inner.now().instant);
         let mut waits = Vec::new();
-        for (volume, no) in core.volumes() {
+        for (stripe, no) in core.volumes() {
             let waited = core.engine(no).map(|engine| engine.longest_wait(now));
-            waits.extend(waited.filter(|it| *it >= at_least).map(|it| (volume, it)));
+            waits.extend(waited.filter(|it| *it >= at_least).map(|it| (stripe, it)));
         }
         waits
     }
@@ -196,10 +196,10 @@ impl Shard {
     #[must_use]
     pub fn census(&self) -> Census {
         let (core, mut census) = (self.inner.core.borrow(), Census::default());
-        for (volume, no) in core.volumes() {
+        for (stripe, no) in core.volumes() {
             let serving = core.engine(no).filter(|engine| engine.state() == StateName::Serving);
             let Some(engine) = serving else { continue };
-            census.serving.push(volume);
+            census.serving.push(stripe);
             for view in engine.status() {
                 let state = MemberState::from(&view);
                 if state != MemberState::Streaming

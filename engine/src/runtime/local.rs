@@ -32,18 +32,18 @@ impl Shard {
     pub async fn delete_replica(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
     ) -> Result<(), ReplicaError> {
         let now_ms = self.inner.clock.now_ms();
         self.change(|core| {
             let disk_store = core.disk_stores().find(|(_, it)| it.disk_id() == disk);
-            let held = disk_store.and_then(|(_, it)| it.volume_report(volume));
+            let held = disk_store.and_then(|(_, it)| it.volume_report(stripe));
             // A new replica may have taken the place of the one that the caller has examined.
             if held.is_some_and(|held| held.replica != replica) {
-                return Err(holdfast_replica::DiskStoreError::VolumeExists(volume).into());
+                return Err(holdfast_replica::DiskStoreError::VolumeExists(stripe).into());
             }
-            core.delete_replica(disk, volume, now_ms)
+            core.delete_replica(disk, stripe, now_ms)
         })
         .await
     }
@@ -56,29 +56,29 @@ impl Shard {
     pub async fn set_floor(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<(), ReplicaError> {
-        self.change(|core| core.set_floor(disk, volume, replica, epoch)).await
+        self.change(|core| core.set_floor(disk, stripe, replica, epoch)).await
     }
 
     /// See [`super::ShardHandle::floor_leases`].
-    pub fn floor_leases(&self, volume: StripeId, epoch: Epoch) {
-        self.inner.core.borrow_mut().floor_leases(volume, epoch);
+    pub fn floor_leases(&self, stripe: StripeId, epoch: Epoch) {
+        self.inner.core.borrow_mut().floor_leases(stripe, epoch);
     }
 
     /// See [`super::ShardHandle::suspend_leases`].
     pub fn suspend_leases(&self, volumes: &[StripeId]) {
         let (mut core, now_ms) = (self.inner.core.borrow_mut(), self.inner.clock.now_ms());
-        for volume in volumes {
-            core.suspend_leases(*volume, now_ms);
+        for stripe in volumes {
+            core.suspend_leases(*stripe, now_ms);
         }
     }
 
     /// See [`super::ShardHandle::forget_leases`].
-    pub fn forget_leases(&self, volume: StripeId) {
-        self.inner.core.borrow_mut().forget_leases(volume);
+    pub fn forget_leases(&self, stripe: StripeId) {
+        self.inner.core.borrow_mut().forget_leases(stripe);
     }
 
     /// See [`super::ShardHandle::discard_replica`].
@@ -89,11 +89,11 @@ impl Shard {
     pub async fn discard_replica(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
     ) -> Result<(), ReplicaError> {
-        self.change(|core| core.abandon_replica(disk, volume, replica)).await?;
-        self.delete_replica(disk, volume, replica).await
+        self.change(|core| core.abandon_replica(disk, stripe, replica)).await?;
+        self.delete_replica(disk, stripe, replica).await
     }
 
     /// See [`super::ShardHandle::reset_replica`].
@@ -104,11 +104,11 @@ impl Shard {
     pub async fn reset_replica(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<(), ReplicaError> {
-        self.change(|core| core.reset_replica(disk, volume, replica, epoch)).await
+        self.change(|core| core.reset_replica(disk, stripe, replica, epoch)).await
     }
 
     /// See [`super::ShardHandle::begin_history`].
@@ -176,9 +176,9 @@ impl Shard {
     /// # Errors
     ///
     /// Fails in the same cases as that method.
-    pub fn hold(&self, disk: DiskId, volume: StripeId, for_ms: u64) -> Result<Lsn, ReplicaError> {
+    pub fn hold(&self, disk: DiskId, stripe: StripeId, for_ms: u64) -> Result<Lsn, ReplicaError> {
         let until_ms = self.inner.clock.now_ms().saturating_add(for_ms);
-        self.inner.core.borrow_mut().hold(disk, volume, until_ms)
+        self.inner.core.borrow_mut().hold(disk, stripe, until_ms)
     }
 
     /// See [`super::ShardHandle::release`].
@@ -186,8 +186,8 @@ impl Shard {
     /// # Errors
     ///
     /// Fails in the same cases as that method.
-    pub fn release(&self, disk: DiskId, volume: StripeId) -> Result<(), ReplicaError> {
-        self.inner.core.borrow_mut().release(disk, volume)
+    pub fn release(&self, disk: DiskId, stripe: StripeId) -> Result<(), ReplicaError> {
+        self.inner.core.borrow_mut().release(disk, stripe)
     }
 
     /// See [`super::ShardHandle::digest`].
@@ -198,12 +198,12 @@ impl Shard {
     pub async fn digest(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         at: Lsn,
         from: SlotNo,
         count: u64,
     ) -> Result<Result<Vec<SlotDigest>, ReadError>, ReplicaError> {
-        match self.call(|core| core.digest(disk, volume, at, from, count)).await? {
+        match self.call(|core| core.digest(disk, stripe, at, from, count)).await? {
             Event::Digest { result, .. } => Ok(result),
             _ => unreachable!("a digest request is answered by `Digest`"),
         }

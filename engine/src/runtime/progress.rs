@@ -27,7 +27,7 @@ impl Shard {
     pub(super) fn keep_findings(&self, attached: &VolumeRuntime) {
         let (core, mut findings) = (self.inner.core.borrow(), self.inner.findings.borrow_mut());
         let no = attached.attached_volume();
-        findings.progress.extend(core.progress(no).map(|report| (report.volume, report)));
+        findings.progress.extend(core.progress(no).map(|report| (report.stripe, report)));
         if let Some(StopReason::Diverged { member, .. }) = attached.stop_reason()
             && let Some(spec) = core.member(no, member)
         {

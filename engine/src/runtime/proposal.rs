@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 #[derive(Debug)]
 pub struct SetProposal {
     /// The volume whose replica set is to change.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The engine's epoch. The proposal is invalid in any other epoch.
     pub epoch: Epoch,
     /// The generation of the current set, which the change replaces.

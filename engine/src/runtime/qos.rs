@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 impl Shard {
     /// Sets the limits, the weight and the read zones of a volume, if it has an engine on this shard.
-    pub fn set_qos(&self, volume: StripeId, config: QosConfig, zones: ReadZones) {
+    pub fn set_qos(&self, stripe: StripeId, config: QosConfig, zones: ReadZones) {
         let mut core = self.inner.core.borrow_mut();
-        if let Some(no) = core.attached_volume_of(volume) {
+        if let Some(no) = core.attached_volume_of(stripe) {
             core.set_qos(no, config);
             core.set_read_zones(no, zones);
         }
     }
 
     /// Stops throttling a volume for `time`, so that its queued requests are answered at once.
-    pub fn lift_throttle(&self, volume: StripeId, time: Duration) {
+    pub fn lift_throttle(&self, stripe: StripeId, time: Duration) {
         let mut core = self.inner.core.borrow_mut();
-        if let Some(no) = core.attached_volume_of(volume) {
+        if let Some(no) = core.attached_volume_of(stripe) {
             core.lift_throttle(no, Instant::now() + time);
         }
     }

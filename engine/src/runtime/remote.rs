@@ -82,7 +82,7 @@ pub(super) async fn maintain_stream(
     remote: Rc<RemoteMember>,
 ) {
     let (attached_volume, member) = (attached.attached_volume(), remote.member);
-    let purpose = HelloPurpose::Stream { volume: attached.id(), replica: remote.replica };
+    let purpose = HelloPurpose::Stream { stripe: attached.id(), replica: remote.replica };
     let mut backoff = peer_backoff();
     while !attached.is_stopped() && !remote.is_removed() {
         let connected = tokio::select! {

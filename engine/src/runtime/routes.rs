@@ -40,9 +40,9 @@ impl Routes {
 impl RouteTables {
     /// Chooses a volume's shard. In order of preference, this is the shard of its local replica's
     /// disk, its current shard, or the shard with the fewest volumes.
-    pub(super) fn choose(&self, volume: StripeId, disk: Option<DiskId>) -> usize {
+    pub(super) fn choose(&self, stripe: StripeId, disk: Option<DiskId>) -> usize {
         let of_disk = disk.and_then(|disk| self.disks.get(disk));
-        of_disk.or(self.volumes.get(volume)).unwrap_or_else(|| self.volumes.emptiest())
+        of_disk.or(self.volumes.get(stripe)).unwrap_or_else(|| self.volumes.emptiest())
     }
 }
 

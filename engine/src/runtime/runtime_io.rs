@@ -87,8 +87,8 @@ impl ShardIo for RuntimeIo<'_> {
         self.inner.inbound.with_link(conn, |link| link.recycle(records));
     }
 
-    fn connect(&mut self, pull: PullId, volume: StripeId, source: CatchUpSource) {
-        let fetching = inbound::fetch(self.inner.clone(), pull, volume, source);
+    fn connect(&mut self, pull: PullId, stripe: StripeId, source: CatchUpSource) {
+        let fetching = inbound::fetch(self.inner.clone(), pull, stripe, source);
         let task = spawn_local(fetching).abort_handle();
         self.inner.inbound.pulls.borrow_mut().insert(pull, SourceConnection { link: None, task });
     }
@@ -133,16 +133,16 @@ impl ShardIo for RuntimeIo<'_> {
         }
     }
 
-    fn forged(&mut self, volume: StripeId, member: Option<MemberSpec>, block: BlockNo) {
+    fn forged(&mut self, stripe: StripeId, member: Option<MemberSpec>, block: BlockNo) {
         let block = block.get();
         match member {
             Some(MemberSpec { replica, node, .. }) => tracing::error!(
-                %volume, block, %replica, %node,
+                volume = %stripe, block, %replica, %node,
                 "a copy of an encrypted block matches its checksum but fails authentication \
                  (possible tampering); find out who can write to that node's disks"
             ),
             None => tracing::error!(
-                %volume, block,
+                volume = %stripe, block,
                 "replicas hold different copies of an encrypted block, and the correct one cannot \
                  be determined; remove the replica that was tampered with, or overwrite the block"
             ),
@@ -151,7 +151,7 @@ impl ShardIo for RuntimeIo<'_> {
 
     fn serving(&mut self, attached_volume: AttachedVolumeNo, engine: &EngineCore) {
         tracing::info!(
-            volume = %engine.volume(),
+            volume = %engine.stripe(),
             epoch = engine.epoch().get(),
             lsn = engine.commit_lsn().get(),
             "volume is served"
@@ -172,12 +172,12 @@ impl ShardIo for RuntimeIo<'_> {
         engine: &EngineCore,
         reason: StopReason,
     ) {
-        let (volume, epoch) = (engine.volume(), engine.epoch().get());
+        let (stripe, epoch) = (engine.stripe(), engine.epoch().get());
         let lsn = engine.commit_lsn().get();
         if reason == StopReason::Detached {
-            tracing::info!(%volume, epoch, lsn, "volume is detached");
+            tracing::info!(volume = %stripe, epoch, lsn, "volume is detached");
         } else {
-            tracing::error!(%volume, epoch, lsn, %reason, "volume is no longer served");
+            tracing::error!(volume = %stripe, epoch, lsn, %reason, "volume is no longer served");
         }
         if let Some(attached) = self.inner.attached.borrow().get(&attached_volume) {
             attached.stop(reason);
@@ -211,9 +211,9 @@ impl ShardIo for RuntimeIo<'_> {
         }
     }
 
-    fn read_failed(&mut self, disk_index: DiskIndex, volume: StripeId, error: &ReadError) {
+    fn read_failed(&mut self, disk_index: DiskIndex, stripe: StripeId, error: &ReadError) {
         if let Some(device) = self.devices.get_mut(disk_index) {
-            tracing::error!(disk = %device.id, path = %device.label, %volume, %error, "read failed");
+            tracing::error!(disk = %device.id, path = %device.label, volume = %stripe, %error, "read failed");
         }
     }
 }

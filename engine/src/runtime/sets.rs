@@ -14,12 +14,12 @@ pub(super) async fn ask(
     members: Vec<ReplicaId>,
 ) {
     let mut backoff = peer_backoff();
-    let volume = attached.id();
-    tracing::info!(%volume, %generation, ?members, "proposing a replica set change");
+    let stripe = attached.id();
+    tracing::info!(volume = %stripe, %generation, ?members, "proposing a replica set change");
     while !attached.is_stopped() {
         let (answer, answered) = oneshot::channel();
         let (epoch, members) = (attached.epoch, members.clone());
-        let proposal = SetProposal { volume, epoch, generation, members, answer };
+        let proposal = SetProposal { stripe, epoch, generation, members, answer };
         let asked = async {
             inner.proposals.send(proposal).await.ok()?;
             answered.await.ok()
@@ -30,7 +30,7 @@ pub(super) async fn ask(
         };
         match answer {
             Some(answer) => {
-                tracing::info!(%volume, ?answer, "replica set decided");
+                tracing::info!(volume = %stripe, ?answer, "replica set decided");
                 let mut core = inner.core.borrow_mut();
                 return core.set_answered(attached.attached_volume(), &answer, &mut NoopObserver);
             }

@@ -62,10 +62,10 @@ impl Shard {
 
     /// Returns a volume's request queue, if its engine is serving on this shard.
     #[must_use]
-    pub fn volume(&self, volume: StripeId) -> Option<Rc<RequestQueue>> {
+    pub fn volume(&self, stripe: StripeId) -> Option<Rc<RequestQueue>> {
         let core = self.inner.core.borrow();
         let attached_volume = core
-            .attached_volume_of(volume)
+            .attached_volume_of(stripe)
             .filter(|attached_volume| core.is_serving(*attached_volume))?;
         core.request_queue(attached_volume).cloned()
     }
@@ -96,7 +96,7 @@ impl Shard {
     ///
     /// Fails in the same cases as that method.
     pub async fn attach(&self, attach: AttachVolume) -> Result<(), AttachError> {
-        let id = attach.volume;
+        let id = attach.stripe;
         let attached = self.begin_attach(attach)?;
         let settled = async {
             while !self.is_serving(&attached) && !attached.is_stopped() {
@@ -105,7 +105,7 @@ impl Shard {
         };
         let in_time = timeout(ATTACH_MAX, settled).await.is_ok();
         let error = match attached.stop_reason() {
-            Some(reason) => AttachError::Stopped { volume: id, reason },
+            Some(reason) => AttachError::Stopped { stripe: id, reason },
             None if in_time => return Ok(()),
             None => AttachError::TimedOut(id),
         };
@@ -119,9 +119,9 @@ impl Shard {
 
     fn begin_attach(&self, attach: AttachVolume) -> Result<Rc<VolumeRuntime>, AttachError> {
         let inner = &self.inner;
-        if let Some(old) = inner.attached(attach.volume) {
+        if let Some(old) = inner.attached(attach.stripe) {
             if !old.is_stopped() {
-                return Err(AttachError::Attached(attach.volume));
+                return Err(AttachError::Attached(attach.stripe));
             }
             // Remove an earlier engine that stopped by itself.
             self.retire(&old);
@@ -141,8 +141,8 @@ impl Shard {
     }
 
     /// See [`super::ShardHandle::set_replicas`].
-    pub fn set_replicas(&self, volume: StripeId, replicas: ReplicaList) {
-        if let Some(attached) = self.inner.attached(volume) {
+    pub fn set_replicas(&self, stripe: StripeId, replicas: ReplicaList) {
+        if let Some(attached) = self.inner.attached(stripe) {
             *attached.replicas.borrow_mut() = Some(replicas);
             self.inner.follow_replicas(&attached);
         }
@@ -199,12 +199,12 @@ impl Shard {
         let attached = self.inner.attached(id).ok_or(ResizeError::NotAttached(id))?;
         let held = || attached.request_queue.blocks();
         if self.is_serving(&attached) && blocks < held() {
-            return Err(ResizeError::Shrinks { volume: id, blocks: held() });
+            return Err(ResizeError::Shrinks { stripe: id, blocks: held() });
         }
         self.inner.core.borrow_mut().resize(attached.attached_volume(), blocks);
         loop {
             if let Some(reason) = attached.stop_reason() {
-                return Err(ResizeError::Stopped { volume: id, reason });
+                return Err(ResizeError::Stopped { stripe: id, reason });
             }
             if self.is_serving(&attached) && held() >= blocks {
                 return Ok(());
@@ -215,8 +215,8 @@ impl Shard {
 
     /// See [`super::ShardHandle::repair`].
     #[must_use]
-    pub fn repair(&self, volume: StripeId, blocks: &[BlockNo]) -> bool {
-        let Some(attached) = self.inner.attached(volume) else { return false };
+    pub fn repair(&self, stripe: StripeId, blocks: &[BlockNo]) -> bool {
+        let Some(attached) = self.inner.attached(stripe) else { return false };
         let mut core = self.inner.core.borrow_mut();
         blocks.iter().for_each(|block| core.repair(attached.attached_volume(), *block));
         true

@@ -47,11 +47,11 @@ impl ShardHandle {
     pub async fn snapshots(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
     ) -> Result<Vec<SnapshotReport>, ReplicaError> {
         self.of_disk(disk)
             .run(move |shard| async move {
-                Ok(shard.inner.core.borrow().working_disk(disk)?.snapshots(volume))
+                Ok(shard.inner.core.borrow().working_disk(disk)?.snapshots(stripe))
             })
             .await?
     }
@@ -61,11 +61,11 @@ impl ShardHandle {
     pub async fn has_space_for_snapshot(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
     ) -> Result<bool, ReplicaError> {
         self.of_disk(disk)
             .run(move |shard| async move {
-                shard.inner.core.borrow_mut().has_space_for_snapshot(disk, volume)
+                shard.inner.core.borrow_mut().has_space_for_snapshot(disk, stripe)
             })
             .await?
     }
@@ -74,12 +74,12 @@ impl ShardHandle {
     pub async fn snapshot_request(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         request: SnapshotRequest,
     ) -> Result<Result<SnapshotReply, ReadError>, ReplicaError> {
         self.of_disk(disk)
             .run(move |shard| async move {
-                match shard.call(|core| core.snapshot_request(disk, volume, request)).await? {
+                match shard.call(|core| core.snapshot_request(disk, stripe, request)).await? {
                     Event::Snapshot { result, .. } => Ok(result),
                     _ => unreachable!("a snapshot request is answered by a snapshot event"),
                 }
@@ -92,7 +92,7 @@ impl ShardHandle {
     pub async fn digest_snapshot(
         &self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         snapshot_above: (SnapshotId, Lsn),
         from: SlotNo,
         count: u64,
@@ -100,7 +100,7 @@ impl ShardHandle {
         self.of_disk(disk)
             .run(move |shard| async move {
                 let call = shard
-                    .call(|core| core.digest_snapshot(disk, volume, snapshot_above, from, count));
+                    .call(|core| core.digest_snapshot(disk, stripe, snapshot_above, from, count));
                 match call.await? {
                     Event::Digest { result, .. } => Ok(result),
                     _ => unreachable!("a digest request is answered by a digest event"),
@@ -184,13 +184,13 @@ impl ShardHandle {
 impl Shard {
     pub(super) async fn snapshot_action(
         self,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: Epoch,
         action: SnapshotAction,
     ) -> Result<SnapshotPoint, SnapshotError> {
         let inner = &self.inner;
-        let attached = inner.attached(volume).ok_or(SnapshotError::NoEngine)?;
-        let tag = inner.core.borrow_mut().snapshot_action(volume, epoch, action)?;
+        let attached = inner.attached(stripe).ok_or(SnapshotError::NoEngine)?;
+        let tag = inner.core.borrow_mut().snapshot_action(stripe, epoch, action)?;
         let (done, answer) = oneshot::channel();
         inner.snapshot_calls.borrow_mut().insert(tag, done);
         let result = tokio::select! {

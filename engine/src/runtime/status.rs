@@ -63,7 +63,7 @@ pub struct PeerStatus {
 #[derive(Clone, Debug)]
 pub struct StreamStatus {
     /// The volume that the replica belongs to.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The local replica.
     pub replica: ReplicaId,
     /// The engine's node.
@@ -232,10 +232,10 @@ impl From<&MemberView> for MemberState {
 
 impl CatchUpStatus {
     pub(super) fn new(pull: PullReport, now_ms: u64) -> Self {
-        let PullReport { volume, source, state, last, progress } = pull;
+        let PullReport { stripe, source, state, last, progress } = pull;
         let source = source.map(|source| source.node);
         let for_ms = progress.began_ms.map_or(0, |began_ms| now_ms.saturating_sub(began_ms));
-        Self { volume, source, state, last, progress, for_ms }
+        Self { volume: stripe, source, state, last, progress, for_ms }
     }
 }
 

@@ -69,9 +69,9 @@ impl ShardHandle {
     /// # Errors
     /// As for [`Self::attach`]. No engine is left running.
     pub async fn attach_stripes(&self, stripes: Vec<AttachVolume>) -> Result<(), AttachError> {
-        let AttachVolume { volume, epoch, size_blocks, logical_block_bytes, read_only, .. } =
+        let AttachVolume { stripe, epoch, size_blocks, logical_block_bytes, read_only, .. } =
             stripes[0];
-        let volume = volume.volume();
+        let volume = stripe.volume();
         let geometry = Geometry {
             size_bytes: size_blocks * BLOCK_BYTES as u64,
             logical_block_bytes,

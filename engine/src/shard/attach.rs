@@ -49,7 +49,7 @@ pub struct ReplicaList {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttachVolume {
     /// The volume that the new engine will serve.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The volume's history.
     pub history: HistoryId,
     /// The epoch that was granted for this attach: higher than every one before.
@@ -83,16 +83,16 @@ impl ShardCore {
         now: TurnTime,
         observer: &mut impl ShardObserver,
     ) -> Result<AttachedVolumeNo, AttachError> {
-        let (volume, blocks) = (attach.volume, attach.size_blocks);
-        if self.attached_volumes.find(volume).is_some() {
-            return Err(AttachError::Attached(volume));
+        let (stripe, blocks) = (attach.stripe, attach.size_blocks);
+        if self.attached_volumes.find(stripe).is_some() {
+            return Err(AttachError::Attached(stripe));
         }
         let Some(no) = self.attached_volumes.free_no() else {
             return Err(AttachError::TooMany(ATTACHED_VOLUMES_MAX));
         };
         let mut attached_volume =
             AttachedVolume::new(attach, salt, no, self.engine_resources(), now, observer)
-                .map_err(|why| AttachError::Members { volume, why })?;
+                .map_err(|why| AttachError::Members { stripe, why })?;
         self.check_only_copy(&attached_volume, blocks)?;
         attached_volume.engine.share_memory(&self.memory);
         self.attached_volumes.insert(attached_volume);
@@ -114,10 +114,10 @@ impl ShardCore {
         if self.disks.find(spec.disk).is_none() {
             return Err(AttachError::NoDisk(spec.disk));
         }
-        let volume = attached_volume.request_queue.volume();
-        match self.disks.holding(volume, spec.replica) {
+        let stripe = attached_volume.request_queue.stripe();
+        match self.disks.holding(stripe, spec.replica) {
             Some(_) => Ok(()),
-            None => Err(AttachError::NoReplica { volume, replica: spec.replica, blocks }),
+            None => Err(AttachError::NoReplica { stripe, replica: spec.replica, blocks }),
         }
     }
 
@@ -187,7 +187,7 @@ impl ShardCore {
     pub fn volumes(&self) -> impl Iterator<Item = (StripeId, AttachedVolumeNo)> {
         self.attached_volumes.iter().map(|attached_volume| {
             (
-                attached_volume.request_queue.volume(),
+                attached_volume.request_queue.stripe(),
                 attached_volume.request_queue.attached_volume(),
             )
         })
@@ -195,8 +195,8 @@ impl ShardCore {
 
     /// Returns the attached volume number of a volume that has an engine on this shard.
     #[must_use]
-    pub fn attached_volume_of(&self, volume: StripeId) -> Option<AttachedVolumeNo> {
-        self.attached_volumes.find(volume)
+    pub fn attached_volume_of(&self, stripe: StripeId) -> Option<AttachedVolumeNo> {
+        self.attached_volumes.find(stripe)
     }
 
     /// Returns a volume's request queue, which frontends use as a block device.

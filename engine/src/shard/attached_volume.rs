@@ -113,7 +113,7 @@ impl AttachedVolume {
             colocated,
         };
         let mut engine = EngineCore::new(EngineConfig {
-            volume: attach.volume,
+            stripe: attach.stripe,
             history: attach.history,
             node,
             blocks: attach.size_blocks,
@@ -141,7 +141,7 @@ impl AttachedVolume {
         observer.on_engine_event(&engine, &begin);
         engine.handle(begin);
         let size = (attach.size_blocks, attach.logical_block_bytes);
-        let request_queue = RequestQueue::new(attach.volume, no, size, attach.read_only, run_queue);
+        let request_queue = RequestQueue::new(attach.stripe, no, size, attach.read_only, run_queue);
         Ok(Self {
             request_queue: Rc::new(request_queue),
             engine,
@@ -218,7 +218,7 @@ impl AttachedVolume {
             let Route::Here(index) = route else { continue };
             index.take_if(|index| disks.get(*index).is_none());
             if index.is_none()
-                && let Some(found) = disks.holding(self.request_queue.volume(), spec.replica)
+                && let Some(found) = disks.holding(self.request_queue.stripe(), spec.replica)
             {
                 *index = Some(found);
                 self.request_queue.queue_event(EngineEvent::Lease { member, until_ms: u64::MAX });
@@ -235,7 +235,7 @@ impl AttachedVolume {
             if let Route::Here(Some(index)) = route
                 && let Some(disk_store) = disks.get(*index)
             {
-                let held = disk_store.credits_of(self.request_queue.volume());
+                let held = disk_store.credits_of(self.request_queue.stripe());
                 let slots = held.slots.saturating_sub(server.slots_lent(disk_store.disk_id()));
                 let (as_of, credits) = (self.engine.last_lsn(), Credits { slots, ..held });
                 self.engine.set_credits(member, as_of, credits);
@@ -268,11 +268,11 @@ impl AttachedVolume {
         member: MemberId,
         message: FromReplica,
     ) -> Result<(), InvalidReply> {
-        let volume = self.request_queue.volume();
+        let stripe = self.request_queue.stripe();
         if let Some(AttachedVolumeMember { spec, route: Route::Open(stream) }) =
             self.members.get_mut(usize::from(member.0))
         {
-            self.request_queue.queue_event(stream.take(volume, (member, &*spec), message)?);
+            self.request_queue.queue_event(stream.take(stripe, (member, &*spec), message)?);
         }
         Ok(())
     }

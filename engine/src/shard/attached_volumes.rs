@@ -43,7 +43,7 @@ impl AttachedVolumes {
 
     pub(super) fn insert(&mut self, attached_volume: AttachedVolume) {
         let no = attached_volume.request_queue.attached_volume();
-        self.by_id.insert(attached_volume.request_queue.volume(), no);
+        self.by_id.insert(attached_volume.request_queue.stripe(), no);
         self.by_no.insert(no, Box::new(attached_volume));
         self.active.push(no);
         self.searching.insert(no);
@@ -52,12 +52,12 @@ impl AttachedVolumes {
     pub(super) fn remove(&mut self, no: AttachedVolumeNo) -> Option<Box<AttachedVolume>> {
         let attached_volume = self.by_no.remove(&no)?;
         self.were_active.remove(&no);
-        self.by_id.remove(&attached_volume.request_queue.volume());
+        self.by_id.remove(&attached_volume.request_queue.stripe());
         Some(attached_volume)
     }
 
-    pub(super) fn find(&self, volume: StripeId) -> Option<AttachedVolumeNo> {
-        self.by_id.get(&volume).copied()
+    pub(super) fn find(&self, stripe: StripeId) -> Option<AttachedVolumeNo> {
+        self.by_id.get(&stripe).copied()
     }
 
     pub(super) fn get(&self, no: AttachedVolumeNo) -> Option<&AttachedVolume> {
@@ -68,8 +68,8 @@ impl AttachedVolumes {
         self.by_no.get_mut(&no).map(Box::as_mut)
     }
 
-    pub(super) fn of(&self, volume: StripeId) -> Option<&AttachedVolume> {
-        self.find(volume).and_then(|no| self.get(no))
+    pub(super) fn of(&self, stripe: StripeId) -> Option<&AttachedVolume> {
+        self.find(stripe).and_then(|no| self.get(no))
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &AttachedVolume> {
@@ -130,11 +130,11 @@ impl AttachedVolumes {
     /// See [`AttachedVolume::fence_off`].
     pub(super) fn fence_off(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         promised: Epoch,
         observer: &mut impl ShardObserver,
     ) {
-        if let Some(attached_volume) = self.find(volume).and_then(|no| self.get_mut(no)) {
+        if let Some(attached_volume) = self.find(stripe).and_then(|no| self.get_mut(no)) {
             attached_volume.fence_off(promised, observer);
         }
     }

@@ -56,24 +56,24 @@ impl AttachedVolume {
         command: EngineCommand,
         now: TurnTime,
     ) {
-        let (no, volume) = (self.request_queue.attached_volume(), self.request_queue.volume());
+        let (no, stripe) = (self.request_queue.attached_volume(), self.request_queue.stripe());
         match command {
             EngineCommand::Append { append, .. } => self.engine.recycle(disk_store.append(append)),
-            EngineCommand::Commit { lsn, .. } => disk_store.advance_commit(volume, lsn),
+            EngineCommand::Commit { lsn, .. } => disk_store.advance_commit(stripe, lsn),
             EngineCommand::Read { tag, epoch, at, range, .. } => {
-                disk_store.read(tag_of(no, tag), volume, epoch, at, range);
+                disk_store.read(tag_of(no, tag), stripe, epoch, at, range);
             }
             EngineCommand::ReadAuthMetadata { tag, epoch, at, range, .. } => {
-                disk_store.read_auth(tag_of(no, tag), volume, epoch, at, range);
+                disk_store.read_auth(tag_of(no, tag), stripe, epoch, at, range);
             }
             EngineCommand::Status { tag, epoch, at, range, .. } => {
-                disk_store.status(tag_of(no, tag), volume, epoch, at, range);
+                disk_store.status(tag_of(no, tag), stripe, epoch, at, range);
             }
             EngineCommand::Reserve { tag, range, .. } => {
-                disk_store.reserve(tag_of(no, tag), volume, range)
+                disk_store.reserve(tag_of(no, tag), stripe, range)
             }
             EngineCommand::Unreserve { tag, range, .. } => {
-                disk_store.unreserve(tag_of(no, tag), volume, range)
+                disk_store.unreserve(tag_of(no, tag), stripe, range)
             }
             EngineCommand::Fence { fence, .. } => {
                 // The server goes first, because it closes the streams that this promise fences.
@@ -84,11 +84,11 @@ impl AttachedVolume {
                 disk_store.truncate(tag_of(no, OpTag(0)), &truncate)
             }
             EngineCommand::CatchUp { catch_up, .. } => {
-                server.local_catch_up(volume, self.locate(catch_up), disk_store, now.boot_ms);
+                server.local_catch_up(stripe, self.locate(catch_up), disk_store, now.boot_ms);
             }
-            EngineCommand::Release { epoch, .. } => server.local_release(volume, epoch),
+            EngineCommand::Release { epoch, .. } => server.local_release(stripe, epoch),
             EngineCommand::Load { member, load } => {
-                let share = disk_store.report_load(volume, load, now.boot_ms);
+                let share = disk_store.report_load(stripe, load, now.boot_ms);
                 self.request_queue.queue_event(EngineEvent::DiskShare { member, share });
             }
             EngineCommand::ProposeSet { .. }
@@ -186,7 +186,7 @@ impl AttachedVolume {
             EngineCommand::Repairing { block } => io.repairing(no, block),
             EngineCommand::Forged { member, block } => {
                 let spec = member.and_then(|member| self.spec(member));
-                io.forged(self.request_queue.volume(), spec, block);
+                io.forged(self.request_queue.stripe(), spec, block);
             }
             EngineCommand::Resized { blocks } => {
                 self.request_queue.resized(blocks);

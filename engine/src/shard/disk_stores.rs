@@ -22,10 +22,10 @@ impl AttachedVolumes {
         use replica::Event as From;
         match event {
             From::Ack(ack) => {
-                self.to_engine_of(disk_index, ack.volume, |member| EngineEvent::Ack { member, ack })
+                self.to_engine_of(disk_index, ack.stripe, |member| EngineEvent::Ack { member, ack })
             }
-            From::Refused { volume, session, refusal } => {
-                self.to_engine_of(disk_index, volume, |member| EngineEvent::Refused {
+            From::Refused { stripe, session, refusal } => {
+                self.to_engine_of(disk_index, stripe, |member| EngineEvent::Refused {
                     member,
                     session,
                     refusal,
@@ -33,8 +33,8 @@ impl AttachedVolumes {
             }
             From::Promised { tag, mut result } => {
                 if let Ok(promise) = &mut result {
-                    let (volume, epoch) = (promise.volume, promise.epoch);
-                    promise.lease_owed_ms = server.owed_ms(volume, epoch, node, now.boot_ms);
+                    let (stripe, epoch) = (promise.stripe, promise.epoch);
+                    promise.lease_owed_ms = server.owed_ms(stripe, epoch, node, now.boot_ms);
                 }
                 self.to_caller(disk_index, tag, |_, member, _| EngineEvent::Promised {
                     member,
@@ -97,10 +97,10 @@ impl AttachedVolumes {
     pub(super) fn to_engine_of(
         &self,
         disk_index: DiskIndex,
-        volume: StripeId,
+        stripe: StripeId,
         event: impl FnOnce(MemberId) -> EngineEvent,
     ) {
-        if let Some(attached_volume) = self.of(volume)
+        if let Some(attached_volume) = self.of(stripe)
             && let Some(member) = attached_volume.member_at(disk_index)
         {
             attached_volume.request_queue.queue_event(event(member));
@@ -138,6 +138,6 @@ fn report(
     io: &mut impl ShardIo,
 ) {
     if let Some(error) = error.filter(|error| !matches!(error, ReadError::Refused(_))) {
-        io.read_failed(disk_index, attached_volume.request_queue.volume(), error);
+        io.read_failed(disk_index, attached_volume.request_queue.stripe(), error);
     }
 }

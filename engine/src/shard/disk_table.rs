@@ -44,9 +44,9 @@ impl DiskTable {
     }
 
     /// Returns the index of the disk that holds this replica.
-    pub(super) fn holding(&self, volume: StripeId, replica: ReplicaId) -> Option<DiskIndex> {
+    pub(super) fn holding(&self, stripe: StripeId, replica: ReplicaId) -> Option<DiskIndex> {
         let holds = |disk_store: &DiskStore| {
-            disk_store.volume_report(volume).is_some_and(|report| report.replica == replica)
+            disk_store.volume_report(stripe).is_some_and(|report| report.replica == replica)
         };
         self.iter().find(|(_, disk_store)| holds(disk_store)).map(|(disk_index, _)| disk_index)
     }

@@ -42,8 +42,8 @@ pub(super) struct ServerConnections {
 impl ShardCore {
     /// Returns whether a replica is on one of this shard's disks.
     #[must_use]
-    pub fn holds(&self, volume: StripeId, replica: ReplicaId) -> bool {
-        self.disks.holding(volume, replica).is_some()
+    pub fn holds(&self, stripe: StripeId, replica: ReplicaId) -> bool {
+        self.disks.holding(stripe, replica).is_some()
     }
 
     /// Accepts a remote engine's stream to a local replica. `conn` must never have been used
@@ -56,14 +56,14 @@ impl ShardCore {
     pub fn open_stream(
         &mut self,
         conn: ConnId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         from: NodeId,
     ) -> Result<(), Refusal> {
         let found =
-            self.disks.holding(volume, replica).and_then(|disk_index| self.disks.get(disk_index));
+            self.disks.holding(stripe, replica).and_then(|disk_index| self.disks.get(disk_index));
         let disk_store = found.ok_or(Refusal::Unknown)?;
-        self.server.open_stream(conn, volume, replica, from, disk_store)?;
+        self.server.open_stream(conn, stripe, replica, from, disk_store)?;
         self.inbound.conns.insert(conn, disk_store.disk_id());
         self.touch();
         Ok(())
@@ -78,15 +78,15 @@ impl ShardCore {
     pub fn open_source(
         &mut self,
         conn: ConnId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         from: NodeId,
         protocol: u16,
     ) -> Result<(), Refusal> {
         let found =
-            self.disks.holding(volume, replica).and_then(|disk_index| self.disks.get(disk_index));
+            self.disks.holding(stripe, replica).and_then(|disk_index| self.disks.get(disk_index));
         let disk_store = found.ok_or(Refusal::Unknown)?;
-        let opened = self.server.open_source(conn, volume, replica, from, protocol, disk_store);
+        let opened = self.server.open_source(conn, stripe, replica, from, protocol, disk_store);
         if opened.is_ok() {
             self.inbound.conns.insert(conn, disk_store.disk_id());
         }
@@ -157,8 +157,8 @@ impl ShardCore {
         let only_sends = outputs.iter().all(|output| matches!(output, ServerOutput::Send(..)));
         for output in outputs.drain(..) {
             match output {
-                ServerOutput::EngineFenced { volume, promised } => {
-                    self.attached_volumes.fence_off(volume, promised, io);
+                ServerOutput::EngineFenced { stripe, promised } => {
+                    self.attached_volumes.fence_off(stripe, promised, io);
                 }
                 ServerOutput::Send(conn, message) => io.send_to_engine(conn, message),
                 ServerOutput::Answer(conn, answer) => io.send_catch_up_answer(conn, answer),
@@ -166,19 +166,19 @@ impl ShardCore {
                     self.inbound.conns.remove(&conn);
                     io.close(conn, reason);
                 }
-                ServerOutput::Connect { pull, disk, volume, source } => {
+                ServerOutput::Connect { pull, disk, stripe, source } => {
                     self.inbound.pulls.insert(pull, disk);
-                    io.connect(pull, volume, source);
+                    io.connect(pull, stripe, source);
                 }
                 ServerOutput::Ask(pull, question) => io.send_to_source(pull, question),
                 ServerOutput::Hangup(pull) => {
                     self.inbound.pulls.remove(&pull);
                     io.disconnect_source(pull);
                 }
-                ServerOutput::CaughtUp { disk, volume, session, result } => {
+                ServerOutput::CaughtUp { disk, stripe, session, result } => {
                     let caught_up = |member| EngineEvent::CaughtUp { member, session, result };
                     if let Some(disk_index) = self.disks.find(disk) {
-                        self.attached_volumes.to_engine_of(disk_index, volume, caught_up);
+                        self.attached_volumes.to_engine_of(disk_index, stripe, caught_up);
                     }
                 }
             }

@@ -65,8 +65,8 @@ impl ShardCore {
         fenced: &[(StripeId, Epoch)],
         observer: &mut impl ShardObserver,
     ) {
-        for (volume, promised) in fenced {
-            self.attached_volumes.fence_off(*volume, *promised, observer);
+        for (stripe, promised) in fenced {
+            self.attached_volumes.fence_off(*stripe, *promised, observer);
         }
         for attached_volume in self.attached_volumes.active().filter(|it| it.waits_for(from)) {
             attached_volume.request_queue.schedule();

@@ -93,13 +93,13 @@ impl ShardCore {
     pub fn delete_replica(
         &mut self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         now_ms: u64,
     ) -> Result<Tag, ReplicaError> {
-        self.must_be_unused(disk, volume)?;
+        self.must_be_unused(disk, stripe)?;
         self.call(disk, |disk_store, server, tag| {
-            server.delete(volume, disk_store, now_ms);
-            disk_store.delete_volume(tag, volume);
+            server.delete(stripe, disk_store, now_ms);
+            disk_store.delete_volume(tag, stripe);
         })
     }
 
@@ -111,20 +111,20 @@ impl ShardCore {
     pub fn abandon_replica(
         &mut self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
     ) -> Result<Tag, ReplicaError> {
-        self.must_be_unused(disk, volume)?;
-        self.call(disk, |disk_store, _, tag| disk_store.abandon(tag, volume, replica))
+        self.must_be_unused(disk, stripe)?;
+        self.call(disk, |disk_store, _, tag| disk_store.abandon(tag, stripe, replica))
     }
 
     /// Fails if a local engine uses the volume's replica on this disk. It may use other replicas.
-    fn must_be_unused(&self, disk: DiskId, volume: StripeId) -> Result<(), ReplicaError> {
-        let attached_volume = self.attached_volumes.of(volume);
+    fn must_be_unused(&self, disk: DiskId, stripe: StripeId) -> Result<(), ReplicaError> {
+        let attached_volume = self.attached_volumes.of(stripe);
         match attached_volume.is_some_and(|attached_volume| {
             attached_volume.local_specs().any(|spec| spec.disk == disk)
         }) {
-            true => Err(ReplicaError::Attached(volume)),
+            true => Err(ReplicaError::Attached(stripe)),
             false => Ok(()),
         }
     }
@@ -138,13 +138,13 @@ impl ShardCore {
     pub fn set_floor(
         &mut self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<Tag, ReplicaError> {
         // Do this even if the disk has failed, because the leases of all other volumes wait for it.
-        self.floor_leases(volume, epoch);
-        self.call(disk, |disk_store, _, tag| disk_store.set_floor(tag, volume, replica, epoch))
+        self.floor_leases(stripe, epoch);
+        self.call(disk, |disk_store, _, tag| disk_store.set_floor(tag, stripe, replica, epoch))
     }
 
     /// Resets a suspect replica that is in no quorum, so that it can be rebuilt
@@ -156,11 +156,11 @@ impl ShardCore {
     pub fn reset_replica(
         &mut self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<Tag, ReplicaError> {
-        self.call(disk, |disk_store, _, tag| disk_store.reset(tag, volume, replica, epoch))
+        self.call(disk, |disk_store, _, tag| disk_store.reset(tag, stripe, replica, epoch))
     }
 
     /// Continues a volume from this replica under a new history ([`DiskStore::begin_history`]).
@@ -171,14 +171,14 @@ impl ShardCore {
     pub fn begin_history(
         &mut self,
         disk: DiskId,
-        (volume, replica): (StripeId, ReplicaId),
+        (stripe, replica): (StripeId, ReplicaId),
         epoch: Epoch,
         history: HistoryId,
         now_ms: u64,
     ) -> Result<Tag, ReplicaError> {
         self.call(disk, |disk_store, server, tag| {
-            server.leave_history(volume, epoch, disk_store, now_ms);
-            disk_store.begin_history(tag, volume, replica, epoch, history);
+            server.leave_history(stripe, epoch, disk_store, now_ms);
+            disk_store.begin_history(tag, stripe, replica, epoch, history);
         })
     }
 
@@ -190,11 +190,11 @@ impl ShardCore {
     pub fn set_replica_label(
         &mut self,
         disk: DiskId,
-        (volume, replica): (StripeId, ReplicaId),
+        (stripe, replica): (StripeId, ReplicaId),
         replica_label: Arc<[u8]>,
     ) -> Result<(), ReplicaError> {
         let disk_store = self.disks.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
-        disk_store.set_replica_label(volume, replica, replica_label)?;
+        disk_store.set_replica_label(stripe, replica, replica_label)?;
         self.touch();
         Ok(())
     }
@@ -207,12 +207,12 @@ impl ShardCore {
     pub fn digest(
         &mut self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         at: Lsn,
         from: SlotNo,
         count: u64,
     ) -> Result<Tag, ReplicaError> {
-        self.call(disk, |disk_store, _, tag| disk_store.digest(tag, volume, at, from, count))
+        self.call(disk, |disk_store, _, tag| disk_store.digest(tag, stripe, at, from, count))
     }
 
     /// Stops a replica from applying records beyond those it knows to be committed, until
@@ -224,11 +224,11 @@ impl ShardCore {
     pub fn hold(
         &mut self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         until_ms: u64,
     ) -> Result<Lsn, ReplicaError> {
         let disk_store = self.disks.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
-        let held = disk_store.hold(volume, until_ms)?;
+        let held = disk_store.hold(stripe, until_ms)?;
         self.touch();
         Ok(held)
     }
@@ -237,28 +237,28 @@ impl ShardCore {
     ///
     /// # Errors
     /// The disk is not on this shard.
-    pub fn release(&mut self, disk: DiskId, volume: StripeId) -> Result<(), ReplicaError> {
+    pub fn release(&mut self, disk: DiskId, stripe: StripeId) -> Result<(), ReplicaError> {
         let disk_store = self.disks.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
-        disk_store.release(volume);
+        disk_store.release(stripe);
         self.touch();
         Ok(())
     }
 
     /// Declares that the volume's local replica cannot have promised an epoch above `epoch`, so
     /// that it no longer blocks lease grants.
-    pub fn floor_leases(&mut self, volume: StripeId, epoch: Epoch) {
-        self.server.floor(volume, epoch);
+    pub fn floor_leases(&mut self, stripe: StripeId, epoch: Epoch) {
+        self.server.floor(stripe, epoch);
     }
 
     /// Suspends all lease grants until the promised epoch of this volume is known. Its local
     /// replica is on no open disk.
-    pub fn suspend_leases(&mut self, volume: StripeId, now_ms: u64) {
-        self.server.suspend(volume, now_ms);
+    pub fn suspend_leases(&mut self, stripe: StripeId, now_ms: u64) {
+        self.server.suspend(stripe, now_ms);
     }
 
     /// Declares that a volume was deleted, so that it no longer blocks lease grants.
-    pub fn forget_leases(&mut self, volume: StripeId) {
-        self.server.forget(volume);
+    pub fn forget_leases(&mut self, stripe: StripeId) {
+        self.server.forget(stripe);
     }
 
     /// Makes one disk, or all with `None`, apply and checkpoint the rest of its log.

@@ -29,7 +29,7 @@ enum QueueAccess {
 
 /// The request queue of an attached volume. Pass it to a frontend as `Rc<dyn BlockDevice>`.
 pub struct RequestQueue {
-    volume: StripeId,
+    stripe: StripeId,
     attached_volume: AttachedVolumeNo,
     logical_block_bytes: u32,
     read_only: bool,
@@ -51,14 +51,14 @@ pub struct RequestQueue {
 
 impl RequestQueue {
     pub(super) fn new(
-        volume: StripeId,
+        stripe: StripeId,
         attached_volume: AttachedVolumeNo,
         (blocks, logical_block_bytes): (u64, u32),
         read_only: bool,
         run_queue: Rc<RunQueue>,
     ) -> Self {
         Self {
-            volume,
+            stripe,
             attached_volume,
             logical_block_bytes,
             read_only,
@@ -76,8 +76,8 @@ impl RequestQueue {
 
     /// Returns the volume's identifier.
     #[must_use]
-    pub fn volume(&self) -> StripeId {
-        self.volume
+    pub fn stripe(&self) -> StripeId {
+        self.stripe
     }
 
     /// Returns the volume's index within its shard.

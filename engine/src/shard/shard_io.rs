@@ -81,7 +81,7 @@ pub trait ShardIo: ShardObserver {
 
     /// Connects to a catch-up source. [`super::ServerInput::SourceUp`] or
     /// [`super::ServerInput::SourceDown`] must follow.
-    fn connect(&mut self, pull: PullId, volume: StripeId, source: CatchUpSource);
+    fn connect(&mut self, pull: PullId, stripe: StripeId, source: CatchUpSource);
 
     /// Sends a request to a catch-up source.
     fn send_to_source(&mut self, pull: PullId, question: CatchUpRequest);
@@ -106,7 +106,7 @@ pub trait ShardIo: ShardObserver {
     fn repairing(&mut self, attached_volume: AttachedVolumeNo, block: BlockNo);
 
     /// See [`EngineCommand::Forged`].
-    fn forged(&mut self, volume: StripeId, member: Option<MemberSpec>, block: BlockNo);
+    fn forged(&mut self, stripe: StripeId, member: Option<MemberSpec>, block: BlockNo);
 
     /// Reports that the engine has started serving the volume.
     fn serving(&mut self, attached_volume: AttachedVolumeNo, engine: &EngineCore);
@@ -133,5 +133,5 @@ pub trait ShardIo: ShardObserver {
     fn disk_failed(&mut self, disk_index: DiskIndex, error: &DiskError);
 
     /// Reports that a local engine's read failed on a disk.
-    fn read_failed(&mut self, disk_index: DiskIndex, volume: StripeId, error: &ReadError);
+    fn read_failed(&mut self, disk_index: DiskIndex, stripe: StripeId, error: &ReadError);
 }

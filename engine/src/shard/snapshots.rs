@@ -20,12 +20,12 @@ impl ShardCore {
     /// Fails if the volume has no engine on this shard.
     pub fn snapshot_action(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: Epoch,
         action: SnapshotAction,
     ) -> Result<Tag, SnapshotError> {
         let tag = self.next_tag();
-        let attached_volume = self.attached_volumes.of(volume).ok_or(SnapshotError::NoEngine)?;
+        let attached_volume = self.attached_volumes.of(stripe).ok_or(SnapshotError::NoEngine)?;
         attached_volume.request_queue.queue_event(EngineEvent::Snapshot { tag, epoch, action });
         Ok(tag)
     }
@@ -53,11 +53,11 @@ impl ShardCore {
     pub fn has_space_for_snapshot(
         &mut self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
     ) -> Result<bool, ReplicaError> {
         self.working_disk(disk)?;
         let mut has_space = false;
-        self.change_disk(disk, |disk_store| has_space = disk_store.has_space_for_snapshot(volume));
+        self.change_disk(disk, |disk_store| has_space = disk_store.has_space_for_snapshot(stripe));
         Ok(has_space)
     }
 
@@ -69,10 +69,10 @@ impl ShardCore {
     pub fn snapshot_request(
         &mut self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         request: SnapshotRequest,
     ) -> Result<Tag, ReplicaError> {
-        self.call(disk, |disk_store, _, tag| disk_store.snapshot_request(tag, volume, request))
+        self.call(disk, |disk_store, _, tag| disk_store.snapshot_request(tag, stripe, request))
     }
 
     /// Measures what a deletion would free on a disk ([`DiskStore::preview_deletion`]).
@@ -97,13 +97,13 @@ impl ShardCore {
     pub fn digest_snapshot(
         &mut self,
         disk: DiskId,
-        volume: StripeId,
+        stripe: StripeId,
         (snapshot, above): (SnapshotId, Lsn),
         from: SlotNo,
         count: u64,
     ) -> Result<Tag, ReplicaError> {
         self.call(disk, |disk_store, _, tag| {
-            disk_store.digest_snapshot(tag, volume, snapshot, above, from, count);
+            disk_store.digest_snapshot(tag, stripe, snapshot, above, from, count);
         })
     }
 

@@ -72,20 +72,20 @@ impl MemberStream {
     /// stream.
     pub(super) fn take(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         (member, spec): (MemberId, &MemberSpec),
         message: FromReplica,
     ) -> Result<EngineEvent, InvalidReply> {
         Ok(match message {
             FromReplica::Promised(result) => {
                 self.fenced_ms = None;
-                if result.as_ref().is_ok_and(|promise| promise.volume != volume) {
+                if result.as_ref().is_ok_and(|promise| promise.stripe != stripe) {
                     return Err(InvalidReply::OtherVolume);
                 }
                 EngineEvent::Promised { member, result }
             }
             FromReplica::Truncated(result) => EngineEvent::Truncated { member, result },
-            FromReplica::Ack(ack) if ack.volume != volume => return Err(InvalidReply::OtherVolume),
+            FromReplica::Ack(ack) if ack.stripe != stripe => return Err(InvalidReply::OtherVolume),
             FromReplica::Ack(ack) => EngineEvent::Ack { member, ack },
             FromReplica::Refused(session, refusal) => {
                 EngineEvent::Refused { member, session, refusal }

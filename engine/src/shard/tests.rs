@@ -121,7 +121,7 @@ impl TestShard {
             leaving: false,
         };
         let attach = AttachVolume {
-            volume: VOLUME,
+            stripe: VOLUME,
             history: HistoryId::from_u128(2),
             epoch: Epoch::new(3),
             size_blocks: 64,

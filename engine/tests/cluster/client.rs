@@ -15,8 +15,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(shard: &Shard, volume: StripeId) -> Self {
-        let device = shard.volume(volume).unwrap();
+    pub(crate) fn new(shard: &Shard, stripe: StripeId) -> Self {
+        let device = shard.volume(stripe).unwrap();
         Self { session: device.open(), device, pool: shard.pool() }
     }
 

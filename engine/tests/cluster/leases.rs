@@ -243,8 +243,8 @@ impl World {
         match message {
             ToPeer::Grant(grant) => {
                 let grant = self.releases[at].taken(grant);
-                for (volume, epoch) in holder.granted(now_ms, node(GRANTER), &grant) {
-                    assert_eq!(volume, VOLUME);
+                for (stripe, epoch) in holder.granted(now_ms, node(GRANTER), &grant) {
+                    assert_eq!(stripe, VOLUME);
                     if engine.is_some_and(|engine| engine.epoch < epoch.get()) {
                         *engine = None;
                     }

@@ -195,16 +195,16 @@ impl Cluster {
         .unwrap();
         for n in 0..self.nodes.len() {
             self.shard(n).set_peers(self.peers()).await.unwrap();
-            let (volume, replica) = (VOLUME, replica_id(n));
+            let (stripe, replica) = (VOLUME, replica_id(n));
             let new = NewVolume {
-                volume,
+                stripe,
                 replica,
                 history: HISTORY,
                 blocks: BLOCKS,
                 encrypted: self.encryption != Encryption::Plain,
             };
             self.shard(n).create_replica(self.node(n).disk, new).await.unwrap();
-            self.apply(&Command::ReplicaReady { stripe: volume, replica }).unwrap();
+            self.apply(&Command::ReplicaReady { stripe, replica }).unwrap();
         }
     }
 
@@ -235,7 +235,7 @@ impl Cluster {
         let voters = volume.stripes[0].set.members.iter().map(|member| spec(member, true));
         let learners = volume.stripes[0].set.learners.iter().map(|member| spec(member, false));
         AttachVolume {
-            volume: VOLUME,
+            stripe: VOLUME,
             history: HISTORY,
             epoch: volume.epoch,
             size_blocks: BLOCKS,
@@ -339,12 +339,12 @@ async fn accept(listener: Listener, shard: ShardHandle, n: usize) {
 /// Applies replica set proposals to the catalogue and answers them, as the daemon does.
 async fn answer(mut asked: mpsc::Receiver<SetProposal>, catalogue: Arc<Mutex<Catalogue>>) {
     while let Some(proposal) = asked.recv().await {
-        let SetProposal { volume, epoch, generation, members, answer } = proposal;
+        let SetProposal { stripe, epoch, generation, members, answer } = proposal;
         let mut catalogue = catalogue.lock().unwrap();
-        let change = Command::ChangeSet { stripe: volume, epoch, generation, members };
+        let change = Command::ChangeSet { stripe, epoch, generation, members };
         // A rejection leaves the set unchanged, which the answer reports.
         let _ = catalogue.apply(&change);
-        let Some(held) = catalogue.volume(volume.volume()) else { continue };
+        let Some(held) = catalogue.volume(stripe.volume()) else { continue };
         let said = if held.epoch == epoch {
             SetAnswer::InForce {
                 generation: held.stripes[0].set.generation,

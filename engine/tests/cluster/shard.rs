@@ -37,7 +37,7 @@ fn volume(n: u128) -> StripeId {
 
 fn replica(n: u128) -> NewVolume {
     NewVolume {
-        volume: volume(n),
+        stripe: volume(n),
         replica: ReplicaId::from_u128(n + 100),
         history: HistoryId::from_u128(7),
         blocks: BLOCKS,
@@ -49,7 +49,7 @@ fn attach(disk: DiskId, n: u128, epoch: u64) -> AttachVolume {
     let replica = replica(n).replica;
     let members = vec![MemberSpec { replica, node: NODE, disk, voter: true, leaving: false }];
     AttachVolume {
-        volume: volume(n),
+        stripe: volume(n),
         history: HistoryId::from_u128(7),
         epoch: Epoch::new(epoch),
         size_blocks: BLOCKS,

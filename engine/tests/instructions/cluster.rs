@@ -78,8 +78,8 @@ impl Cluster {
         let mut members = Vec::new();
         for (n, node) in (1..).zip(&mut self.nodes[1 - self.first_remote..]) {
             let (replica, disk) = (ReplicaId::from_u128(n), node.disk_id);
-            let (volume, history, blocks) = (VOLUME, HISTORY, BLOCKS);
-            let new = NewVolume { volume, replica, history, blocks, encrypted: false };
+            let (stripe, history, blocks) = (VOLUME, HISTORY, BLOCKS);
+            let new = NewVolume { stripe, replica, history, blocks, encrypted: false };
             node.core.create_replica(disk, &new).unwrap();
             members.push(MemberSpec { replica, node: node.id, disk, voter: true, leaving: false });
         }
@@ -95,7 +95,7 @@ impl Cluster {
         }
         members.iter().for_each(|_| engine.add_stream(KindSet::FROM_REPLICA));
         let attach = AttachVolume {
-            volume: VOLUME,
+            stripe: VOLUME,
             history: HISTORY,
             epoch: Epoch::new(1),
             size_blocks: BLOCKS,

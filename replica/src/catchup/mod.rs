@@ -82,7 +82,7 @@ const EMPTY_ANSWERS_MAX: u32 = 4;
 /// The replica to catch up, and the engine's order to do so.
 #[derive(Clone, Debug)]
 pub(crate) struct CatchUpJob {
-    pub(crate) volume: StripeId,
+    pub(crate) stripe: StripeId,
     pub(crate) history: HistoryId,
     pub(crate) generation: Generation,
     pub(crate) catch_up: CatchUp,

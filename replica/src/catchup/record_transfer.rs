@@ -106,7 +106,7 @@ impl Puller {
             (self.last, self.prev_epoch) = (end.lsn, end.epoch);
         }
         let append = Append {
-            volume: self.job.volume,
+            stripe: self.job.stripe,
             history: self.job.history,
             epoch: self.job.catch_up.epoch,
             generation: self.job.generation,

@@ -18,10 +18,10 @@ fn puller(sources: u128) -> Puller {
         settle: Lsn::new(20),
         sources: (1..=sources).map(source).collect(),
     };
-    let volume = StripeId::from_u128(1);
+    let stripe = StripeId::from_u128(1);
     let (history, generation) = (HistoryId::from_u128(2), Generation::new(4));
     let mut puller =
-        Puller::new(CatchUpJob { volume, history, generation, catch_up }, Default::default());
+        Puller::new(CatchUpJob { stripe, history, generation, catch_up }, Default::default());
     puller.start(0);
     puller
 }

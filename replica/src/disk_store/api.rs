@@ -84,7 +84,7 @@ impl Default for SpareSpace {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewVolume {
     /// The volume that the replica belongs to.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The id of the new replica.
     pub replica: ReplicaId,
     /// The volume's history.
@@ -103,7 +103,7 @@ pub enum Event {
     /// An append was refused; nothing of it was logged.
     Refused {
         /// The volume that the append was for.
-        volume: StripeId,
+        stripe: StripeId,
         /// The session on which the append arrived.
         session: StreamSession,
         /// The reason for the rejection.
@@ -331,21 +331,21 @@ pub enum DiskStoreError {
     NoRoom,
     /// The replica cannot be reset until the current engine has fenced it.
     #[error(
-        "no engine of epoch {epoch} has fenced the replica of volume {volume} since its disk was opened"
+        "no engine of epoch {epoch} has fenced the replica of volume {stripe} since its disk was opened"
     )]
     NotYetFenced {
         /// The volume whose replica was to be reset.
-        volume: StripeId,
+        stripe: StripeId,
         /// The epoch whose engine has not fenced the replica.
         epoch: Epoch,
     },
     /// The replica has promised a higher epoch than the one in the request.
     #[error(
-        "the replica of volume {volume} has promised epoch {promised}; ask the metadata group again"
+        "the replica of volume {stripe} has promised epoch {promised}; ask the metadata group again"
     )]
     Fenced {
         /// The volume whose replica rejected the request.
-        volume: StripeId,
+        stripe: StripeId,
         /// The epoch that the replica has promised.
         promised: Epoch,
     },
@@ -379,7 +379,7 @@ pub struct RecoveryReport {
 #[derive(Clone, Debug)]
 pub struct VolumeReport {
     /// The volume that the replica belongs to.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The id of this replica.
     pub replica: ReplicaId,
     /// The volume's history.

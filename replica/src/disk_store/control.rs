@@ -66,7 +66,7 @@ impl ControlHandler<'_> {
             Err(refusal) => self.out.emit(Event::Promised { tag, result: Err(refusal) }),
             Ok(replica_no) => {
                 let what = ControlKind::Promise(fence.epoch);
-                let control = ControlOp { tag, replica_no, id: fence.volume, what };
+                let control = ControlOp { tag, replica_no, id: fence.stripe, what };
                 if mutant::active(Mutant::PromiseNotPersisted) {
                     return self.controls.confirm(control, self.replicas, self.out);
                 }
@@ -76,7 +76,7 @@ impl ControlHandler<'_> {
     }
 
     fn try_fence(&mut self, fence: &Fence) -> Result<ReplicaNo, Refusal> {
-        let replica_no = self.replicas.serving(fence.volume)?;
+        let replica_no = self.replicas.serving(fence.stripe)?;
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed);
         }
@@ -107,7 +107,7 @@ impl ControlHandler<'_> {
     }
 
     pub(crate) fn take_truncate(&mut self, tag: Tag, truncate: &Truncate) {
-        let Truncate { volume: id, epoch, last } = *truncate;
+        let Truncate { stripe: id, epoch, last } = *truncate;
         match self.may_truncate(id, epoch, last) {
             Err(refusal) => self.out.emit(Event::Truncated { tag, result: Err(refusal) }),
             Ok(replica_no) => {
@@ -147,17 +147,17 @@ impl ControlHandler<'_> {
         if self.health.is_damaged() {
             return Err(damaged_log());
         }
-        if self.replicas.number(new.volume).is_some() {
-            return Err(DiskStoreError::VolumeExists(new.volume));
+        if self.replicas.number(new.stripe).is_some() {
+            return Err(DiskStoreError::VolumeExists(new.stripe));
         }
         let state = blank_state(new);
         let log = ReplicaLog::new(Lsn::ZERO, Epoch::ZERO, Epoch::ZERO, Vec::new(), new.blocks);
         if !self.storage.store.add_volume(state) {
             return Err(DiskStoreError::TooManyVolumes);
         }
-        let replica = Replica::new(new.volume, new.replica, new.history, log, false);
+        let replica = Replica::new(new.stripe, new.replica, new.history, log, false);
         let replica_no = self.replicas.add(Replica { encrypted: new.encrypted, ..replica });
-        self.send(ControlOp { tag, replica_no, id: new.volume, what: ControlKind::Create });
+        self.send(ControlOp { tag, replica_no, id: new.stripe, what: ControlKind::Create });
         Ok(())
     }
 
@@ -307,7 +307,7 @@ fn promise(
     let last_lsn = log.durable();
     let last_epoch = log.epoch_at(last_lsn).unwrap_or_else(|| log.applied_epoch());
     Ok(Promise {
-        volume: replica.volume,
+        stripe: replica.stripe,
         epoch,
         last_epoch,
         last_lsn,
@@ -328,7 +328,7 @@ pub(crate) fn damaged_log() -> DiskStoreError {
 /// The state of a replica that has never been written.
 pub(crate) fn blank_state(new: &NewVolume) -> VolumeState {
     VolumeState {
-        volume: new.volume,
+        stripe: new.stripe,
         replica: new.replica,
         history: new.history,
         blocks: new.blocks,

@@ -114,7 +114,7 @@ pub enum EntryBody {
     /// Creates the replica.
     Create {
         /// The volume that the replica belongs to.
-        volume: StripeId,
+        stripe: StripeId,
         /// The volume's history.
         history: HistoryId,
         /// Size in blocks.
@@ -125,7 +125,7 @@ pub enum EntryBody {
     /// Deletes the replica.
     Delete {
         /// The volume that the replica belonged to.
-        volume: StripeId,
+        stripe: StripeId,
     },
     /// Records the commit LSN before an apply pass relies on it.
     Note {
@@ -262,12 +262,12 @@ impl EntryMeta {
                 number(out, epoch.get());
                 number(out, last.get());
             }
-            EntryBody::Create { volume, history, blocks, .. } => {
-                out.extend_from_slice(&volume.to_bytes());
+            EntryBody::Create { stripe, history, blocks, .. } => {
+                out.extend_from_slice(&stripe.to_bytes());
                 out.extend_from_slice(&history.to_bytes());
                 number(out, *blocks);
             }
-            EntryBody::Delete { volume } => out.extend_from_slice(&volume.to_bytes()),
+            EntryBody::Delete { stripe } => out.extend_from_slice(&stripe.to_bytes()),
             EntryBody::Note { committed } => number(out, committed.get()),
             EntryBody::History { epoch, history } => {
                 number(out, epoch.get());
@@ -304,12 +304,12 @@ impl EntryMeta {
                 last: Lsn::new(from.number()?),
             },
             KIND_CREATE => EntryBody::Create {
-                volume: StripeId::from_bytes(from.take()?),
+                stripe: StripeId::from_bytes(from.take()?),
                 history: HistoryId::from_bytes(from.take()?),
                 blocks: from.number()?,
                 encrypted,
             },
-            KIND_DELETE => EntryBody::Delete { volume: StripeId::from_bytes(from.take()?) },
+            KIND_DELETE => EntryBody::Delete { stripe: StripeId::from_bytes(from.take()?) },
             KIND_NOTE => EntryBody::Note { committed: Lsn::new(from.number()?) },
             KIND_HISTORY => EntryBody::History {
                 epoch: Epoch::new(from.number()?),
@@ -438,10 +438,10 @@ impl fmt::Display for EntryMeta {
             }
             EntryBody::Promise { epoch } => write!(f, "promise epoch {epoch}"),
             EntryBody::Truncate { epoch, last } => write!(f, "epoch {epoch} truncate above {last}"),
-            EntryBody::Create { volume, history, blocks, .. } => {
-                write!(f, "create volume {volume} history {history} of {blocks} blocks")
+            EntryBody::Create { stripe, history, blocks, .. } => {
+                write!(f, "create volume {stripe} history {history} of {blocks} blocks")
             }
-            EntryBody::Delete { volume } => write!(f, "delete volume {volume}"),
+            EntryBody::Delete { stripe } => write!(f, "delete volume {stripe}"),
             EntryBody::Note { committed } => write!(f, "committed {committed}"),
             EntryBody::History { epoch, history } => {
                 write!(f, "promise epoch {epoch} go on under history {history}")

@@ -58,7 +58,7 @@ fn samples() -> Vec<(EntryMeta, &'static str)> {
         ),
         (
             meta(EntryBody::Create {
-                volume: StripeId::from_u128(0xb2),
+                stripe: StripeId::from_u128(0xb2),
                 history: HistoryId::from_u128(0xc3),
                 blocks: 1024,
                 encrypted: false,
@@ -68,7 +68,7 @@ fn samples() -> Vec<(EntryMeta, &'static str)> {
              0004000000000000",
         ),
         (
-            meta(EntryBody::Delete { volume: StripeId::from_u128(0xb2) }),
+            meta(EntryBody::Delete { stripe: StripeId::from_u128(0xb2) }),
             "01130000000000000000000000000000000000a1\
              000000000000000000000000000000b2",
         ),
@@ -83,7 +83,7 @@ fn samples() -> Vec<(EntryMeta, &'static str)> {
         ),
         (
             meta(EntryBody::Create {
-                volume: StripeId::from_u128(0xb2),
+                stripe: StripeId::from_u128(0xb2),
                 history: HistoryId::from_u128(0xc3),
                 blocks: 1024,
                 encrypted: true,

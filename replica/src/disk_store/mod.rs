@@ -213,8 +213,8 @@ impl DiskStore {
 
     /// State of the replica of `volume`, if it is here.
     #[must_use]
-    pub fn volume_report(&self, volume: StripeId) -> Option<VolumeReport> {
-        let replica = self.replicas.get(self.replicas.serving(volume).ok()?)?;
+    pub fn volume_report(&self, stripe: StripeId) -> Option<VolumeReport> {
+        let replica = self.replicas.get(self.replicas.serving(stripe).ok()?)?;
         replica.created.then(|| replica.report())
     }
 
@@ -224,16 +224,16 @@ impl DiskStore {
     }
 
     /// Deletes a replica and frees its space. Answered by [`Event::VolumeChanged`].
-    pub fn delete_volume(&mut self, tag: Tag, volume: StripeId) {
-        self.controller().take_delete(tag, volume);
+    pub fn delete_volume(&mut self, tag: Tag, stripe: StripeId) {
+        self.controller().take_delete(tag, stripe);
     }
 
     /// Gives a suspect replica an upper bound on the promises that it may have lost. `epoch` must
     /// be the latest epoch granted by the metadata group, from a linearizable read. The replica
     /// rejects fences until it has this bound. [`Event::VolumeChanged`] reports that the bound is
     /// durable.
-    pub fn set_floor(&mut self, tag: Tag, volume: StripeId, replica: ReplicaId, epoch: Epoch) {
-        self.controller().take_floor(tag, volume, replica, epoch);
+    pub fn set_floor(&mut self, tag: Tag, stripe: StripeId, replica: ReplicaId, epoch: Epoch) {
+        self.controller().take_floor(tag, stripe, replica, epoch);
     }
 
     /// Resets a suspect replica to a lagging but trustworthy one. It keeps its applied data and
@@ -242,14 +242,14 @@ impl DiskStore {
     ///
     /// The metadata group must have confirmed under `epoch` that the replica is in no quorum, and
     /// that epoch's engine must have fenced it since the disk was opened. `rejoin` explains why.
-    pub fn reset(&mut self, tag: Tag, volume: StripeId, replica: ReplicaId, epoch: Epoch) {
-        self.controller().take_reset(tag, volume, replica, epoch);
+    pub fn reset(&mut self, tag: Tag, stripe: StripeId, replica: ReplicaId, epoch: Epoch) {
+        self.controller().take_reset(tag, stripe, replica, epoch);
     }
 
     /// Like [`Self::reset`], for a replica of a deleted volume, so that the replica can be deleted
     /// too. No fence is required, because no engine will contact or rely on it.
-    pub fn abandon(&mut self, tag: Tag, volume: StripeId, replica: ReplicaId) {
-        self.controller().take_abandon(tag, volume, replica);
+    pub fn abandon(&mut self, tag: Tag, stripe: StripeId, replica: ReplicaId) {
+        self.controller().take_abandon(tag, stripe, replica);
     }
 
     /// Makes this replica the start of a new history, after data loss was accepted and the metadata
@@ -273,11 +273,11 @@ impl DiskStore {
     /// The replica is not here, the disk has failed, or the replica label is too long.
     pub fn set_replica_label(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         replica_label: Arc<[u8]>,
     ) -> Result<(), DiskStoreError> {
-        self.controller().take_replica_label(volume, replica, replica_label)
+        self.controller().take_replica_label(stripe, replica, replica_label)
     }
 
     /// Persists a promise. Answered by [`Event::Promised`].
@@ -299,7 +299,7 @@ impl DiskStore {
         }
         if let Err(refusal) = self.appender().try_append(&mut append) {
             self.out.emit(Event::Refused {
-                volume: append.volume,
+                stripe: append.stripe,
                 session: append.session,
                 refusal,
             });
@@ -309,32 +309,32 @@ impl DiskStore {
     }
 
     /// Records that `volume` is committed up to `commit`.
-    pub fn advance_commit(&mut self, volume: StripeId, commit: Lsn) {
-        self.appender().commit_to(volume, commit);
+    pub fn advance_commit(&mut self, stripe: StripeId, commit: Lsn) {
+        self.appender().commit_to(stripe, commit);
     }
 
     /// Reads the newest version of `range` at or below max(`at`, applied).
     /// Answered by [`Event::Read`].
-    pub fn read(&mut self, tag: Tag, volume: StripeId, epoch: Epoch, at: Lsn, range: BlockRange) {
+    pub fn read(&mut self, tag: Tag, stripe: StripeId, epoch: Epoch, at: Lsn, range: BlockRange) {
         self.clock.clients.call();
-        self.query(ClientQuery { tag, volume, epoch, at, range, kind: Some(ReadKind::Blocks) });
+        self.query(ClientQuery { tag, stripe, epoch, at, range, kind: Some(ReadKind::Blocks) });
     }
 
     /// Like [`Self::read`], but returns only the blocks' authentication metadata and reads no data.
     pub fn read_auth(
         &mut self,
         tag: Tag,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: Epoch,
         at: Lsn,
         range: BlockRange,
     ) {
-        self.query(ClientQuery { tag, volume, epoch, at, range, kind: Some(ReadKind::Auth) });
+        self.query(ClientQuery { tag, stripe, epoch, at, range, kind: Some(ReadKind::Auth) });
     }
 
     /// Queries which parts of `range` are allocated at LSN `at`. Answered by [`Event::Status`].
-    pub fn status(&mut self, tag: Tag, volume: StripeId, epoch: Epoch, at: Lsn, range: BlockRange) {
-        self.query(ClientQuery { tag, volume, epoch, at, range, kind: None });
+    pub fn status(&mut self, tag: Tag, stripe: StripeId, epoch: Epoch, at: Lsn, range: BlockRange) {
+        self.query(ClientQuery { tag, stripe, epoch, at, range, kind: None });
     }
 
     /// Returns the space credits that can be granted to engines now.
@@ -356,25 +356,25 @@ impl DiskStore {
     /// Reserves space to write `range` when [`Self::credits`] do not suffice. It takes existing
     /// mappings into account and waits for space that is about to be freed. Answered by
     /// [`Event::Reserved`].
-    pub fn reserve(&mut self, tag: Tag, volume: StripeId, range: BlockRange) {
-        self.reserver().take_reserve(tag, volume, range, false);
+    pub fn reserve(&mut self, tag: Tag, stripe: StripeId, range: BlockRange) {
+        self.reserver().take_reserve(tag, stripe, range, false);
     }
 
     /// Like [`Self::reserve`], for a record that a catch-up has fetched.
-    pub(crate) fn reserve_for_catch_up(&mut self, tag: Tag, volume: StripeId, range: BlockRange) {
-        self.reserver().take_reserve(tag, volume, range, true);
+    pub(crate) fn reserve_for_catch_up(&mut self, tag: Tag, stripe: StripeId, range: BlockRange) {
+        self.reserver().take_reserve(tag, stripe, range, true);
     }
 
     /// Cancels the [`Self::reserve`] call `tag`, because the write, or its remainder `range`, was
     /// dropped before it got an LSN. A call that is still pending is answered as not granted.
-    pub fn unreserve(&mut self, tag: Tag, volume: StripeId, range: BlockRange) {
-        self.reserver().take_unreserve(tag, volume, range);
+    pub fn unreserve(&mut self, tag: Tag, stripe: StripeId, range: BlockRange) {
+        self.reserver().take_unreserve(tag, stripe, range);
     }
 
     /// Releases all unused space that [`Self::reserve`] granted for `volume`, because the engine is
     /// gone. Pending calls are unaffected.
-    pub fn unreserve_all(&mut self, volume: StripeId) {
-        if let Ok(replica_no) = self.replicas.serving(volume) {
+    pub fn unreserve_all(&mut self, stripe: StripeId) {
+        if let Ok(replica_no) = self.replicas.serving(stripe) {
             self.storage.space.drop_grants(&mut self.replicas, replica_no);
         }
     }

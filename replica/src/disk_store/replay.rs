@@ -112,7 +112,7 @@ impl<'a> Replay<'a> {
                     Some(held) if held.epoch == epoch => held.logged = logged,
                     Some(held) => {
                         return Err(BadEntry::Conflict(
-                            replica.state.volume,
+                            replica.state.stripe,
                             lsn,
                             held.epoch,
                             epoch,
@@ -153,9 +153,9 @@ impl<'a> Replay<'a> {
 
     fn take_unknown_replica(&mut self, entry: &RecoveredEntry<'_>, meta: EntryMeta) {
         match meta.body {
-            EntryBody::Create { volume, history, blocks, encrypted } => {
+            EntryBody::Create { stripe, history, blocks, encrypted } => {
                 let replica = meta.replica;
-                let new = NewVolume { volume, replica, history, blocks, encrypted };
+                let new = NewVolume { stripe, replica, history, blocks, encrypted };
                 let found = FoundReplica {
                     state: blank_state(&new),
                     records: BTreeMap::new(),
@@ -206,7 +206,7 @@ impl<'a> Replay<'a> {
         }
         let mut replicas: Vec<_> = self.replicas.into_values().collect();
         // Sort so that the order is the same at every start.
-        replicas.sort_by_key(|replica| replica.state.volume);
+        replicas.sort_by_key(|replica| replica.state.stripe);
         for replica in &mut replicas {
             replica.state.suspect |= suspect;
             let mut next = replica.state.applied.next();
@@ -223,7 +223,7 @@ impl<'a> Replay<'a> {
                 if !suspect {
                     return Err(DiskStoreError::Damaged(format!(
                         "the log of volume {} has a gap before record {gap}",
-                        replica.state.volume
+                        replica.state.stripe
                     )));
                 }
                 replica.records.split_off(&gap);

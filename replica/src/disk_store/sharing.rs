@@ -67,11 +67,11 @@ impl DiskSharing {
         (self.drive, self.part) = (drive, part);
     }
 
-    pub(super) fn report(&mut self, volume: StripeId, load: ClientLoad, now_ms: u64) -> DiskShare {
+    pub(super) fn report(&mut self, stripe: StripeId, load: ClientLoad, now_ms: u64) -> DiskShare {
         self.background.note_load(&load);
         let mut drive = self.drive.lock();
         let DriveLoads { volumes, stripes, .. } = &mut *drive;
-        let depth = stripes.report(volumes, volume, load, now_ms);
+        let depth = stripes.report(volumes, stripe, load, now_ms);
         DiskShare { depth, background_bytes_per_s: self.background.rate() }
     }
 

@@ -260,10 +260,10 @@ impl DiskStore {
                 // the WAL could never be recycled past them.
                 (Waiter::Apply(_), Some(Some(error))) => self.fail(error.clone()),
                 (Waiter::Apply(number), Some(None)) => {
-                    let MapId::Head(volume) = map else {
+                    let MapId::Head(stripe) = map else {
                         unreachable!("records are applied to heads")
                     };
-                    self.controller().lose_map(volume, slot);
+                    self.controller().lose_map(stripe, slot);
                     self.resume_apply(number);
                 }
             }
@@ -384,8 +384,8 @@ impl DiskStore {
     fn choose_more(&mut self) {
         let may_fold = self.pace().may_fold();
         self.apply_pass.choose_more(may_fold, &mut self.replicas, &mut self.storage);
-        while let Some(volume) = self.apply_pass.batch.lost.pop() {
-            self.controller().give_up(volume);
+        while let Some(stripe) = self.apply_pass.batch.lost.pop() {
+            self.controller().give_up(stripe);
         }
     }
 

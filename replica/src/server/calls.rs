@@ -31,7 +31,7 @@ pub(super) enum PendingCall {
     Reserve {
         conn: ConnId,
         tag: StreamTag,
-        volume: StripeId,
+        stripe: StripeId,
         range: BlockRange,
     },
     /// A request from a remote replica that is catching up from this one.

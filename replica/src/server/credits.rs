@@ -137,7 +137,7 @@ impl ReplicaServer {
             let is_writing =
                 stream.balance.wrote.is_some_and(|span| span + 1 >= now_ms / WRITES_MS);
             stream.balance.is_watched = is_writing || stream.balance.is_short();
-            let is_owner = self.owners.get(&(disk, stream.volume)) == Some(conn);
+            let is_owner = self.owners.get(&(disk, stream.stripe)) == Some(conn);
             if stream.balance.is_watched && is_owner && stream.is(FencePhase::Promised) {
                 listed.push(*conn);
             }
@@ -228,7 +228,7 @@ impl ReplicaServer {
         lending.turn(now_ms);
         let writers = lending.writers.max(lending.writers_before).max(1);
         let streams = lending.streams + u64::from(balance.sent_ms.is_none());
-        let all = disk_store.credits_of(stream.volume);
+        let all = disk_store.credits_of(stream.stripe);
         let free = all.slots.saturating_sub(lending.slots - balance.left.slots);
         // A stream keeps its slots as long as they are free, because records that use them may
         // already be in flight.

@@ -17,8 +17,8 @@ impl ReplicaServer {
         now_ms: u64,
     ) {
         let Some(stream) = self.stream(conn) else { return };
-        let (volume, replica, from) = (stream.volume, stream.replica, stream.from);
-        if fence.volume != volume || fence.node != from {
+        let (stripe, replica, from) = (stream.stripe, stream.replica, stream.from);
+        if fence.stripe != stripe || fence.node != from {
             return self.violation(
                 conn,
                 "a fence request for another replica or node",
@@ -35,7 +35,7 @@ impl ReplicaServer {
                 now_ms,
             );
         }
-        let report = disk_store.volume_report(volume).filter(|report| report.replica == replica);
+        let report = disk_store.volume_report(stripe).filter(|report| report.replica == replica);
         let Some(report) = report else {
             return self.send(conn, FromReplica::Promised(Err(Refusal::Unknown)));
         };
@@ -46,10 +46,10 @@ impl ReplicaServer {
             && report.promised <= fence.epoch;
         if accepts {
             let refusal = FromReplica::Promised(Err(Refusal::Fenced { promised: fence.epoch }));
-            if !self.leases.lock().may_promise(volume, fence.epoch, from) {
+            if !self.leases.lock().may_promise(stripe, fence.epoch, from) {
                 return self.send(conn, refusal);
             }
-            if !self.replace_owner(Some(conn), fence.epoch, session, volume, disk_store, now_ms) {
+            if !self.replace_owner(Some(conn), fence.epoch, session, stripe, disk_store, now_ms) {
                 return self.violation(
                     conn,
                     "a fence request on a stream that is older than the active one",
@@ -57,14 +57,14 @@ impl ReplicaServer {
                     now_ms,
                 );
             }
-            if !self.promise(volume, fence.epoch, from, disk_store, now_ms) {
+            if !self.promise(stripe, fence.epoch, from, disk_store, now_ms) {
                 return self.send(conn, refusal);
             }
             if report.promised < fence.epoch {
                 let promised = fence.epoch;
-                self.fenced.push(ServerOutput::EngineFenced { volume, promised });
+                self.fenced.push(ServerOutput::EngineFenced { stripe, promised });
             }
-            self.owners.insert((disk_store.disk_id(), volume), conn);
+            self.owners.insert((disk_store.disk_id(), stripe), conn);
         }
         let tag = self.calls.add(PendingCall::Fence { conn, session });
         if let Some(stream) = self.stream(conn) {
@@ -82,20 +82,20 @@ impl ReplicaServer {
     /// before [`DiskStore::fence`].
     pub fn local_fence(&mut self, fence: &Fence, disk_store: &mut DiskStore, now_ms: u64) {
         let disk = self.adopted(disk_store);
-        let Some(report) = disk_store.volume_report(fence.volume) else { return };
+        let Some(report) = disk_store.volume_report(fence.stripe) else { return };
         let accepts = disk_store.failure().is_none()
             && report.floored
             && report.encrypted == fence.encrypted
             && history_matches(report.history, fence.history)
             && report.promised <= fence.epoch
-            && self.leases.lock().may_promise(fence.volume, fence.epoch, self.node);
+            && self.leases.lock().may_promise(fence.stripe, fence.epoch, self.node);
         if !accepts {
             return;
         }
         let session = StreamSession::default();
-        self.replace_owner(None, fence.epoch, session, fence.volume, disk_store, now_ms);
-        self.owners.remove(&(disk, fence.volume));
-        self.promise(fence.volume, fence.epoch, self.node, disk_store, now_ms);
+        self.replace_owner(None, fence.epoch, session, fence.stripe, disk_store, now_ms);
+        self.owners.remove(&(disk, fence.stripe));
+        self.promise(fence.stripe, fence.epoch, self.node, disk_store, now_ms);
     }
 
     /// Ends all work for engines of the old history when this replica starts a new one at `epoch`.
@@ -103,42 +103,42 @@ impl ReplicaServer {
     /// engine's fence, since no new engine can serve before it.
     pub fn leave_history(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: Epoch,
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        let replica_key = (self.adopted(disk_store), volume);
-        let Some(report) = disk_store.volume_report(volume) else { return };
+        let replica_key = (self.adopted(disk_store), stripe);
+        let Some(report) = disk_store.volume_report(stripe) else { return };
         if report.promised > epoch {
             return;
         }
-        self.replace_owner(None, epoch, StreamSession(u64::MAX), volume, disk_store, now_ms);
+        self.replace_owner(None, epoch, StreamSession(u64::MAX), stripe, disk_store, now_ms);
         self.owners.remove(&replica_key);
         self.abort_pull(replica_key, now_ms);
-        disk_store.unreserve_all(volume);
-        self.leases.lock().note_copy(replica_key.0, volume, epoch);
+        disk_store.unreserve_all(stripe);
+        self.leases.lock().note_copy(replica_key.0, stripe, epoch);
         if report.promised < epoch {
-            self.fenced.push(ServerOutput::EngineFenced { volume, promised: epoch });
+            self.fenced.push(ServerOutput::EngineFenced { stripe, promised: epoch });
         }
     }
 
     /// Sets the upper bound on a suspect replica's lost promises, so that the volume no longer
     /// blocks lease grants. Call this before [`DiskStore::set_floor`]. Call it even if the disk store
     /// cannot persist the bound, since the replica then makes no promises.
-    pub fn floor(&mut self, volume: StripeId, epoch: Epoch) {
-        self.leases.lock().floor(volume, epoch);
+    pub fn floor(&mut self, stripe: StripeId, epoch: Epoch) {
+        self.leases.lock().floor(stripe, epoch);
     }
 
     /// Suspends lease grants until [`Self::floor`], because this node has a replica with unknown
     /// promises on a disk that is not open. Call this before answering any renewal.
-    pub fn suspend(&mut self, volume: StripeId, now_ms: u64) {
-        self.leases.lock().suspend(now_ms, volume);
+    pub fn suspend(&mut self, stripe: StripeId, now_ms: u64) {
+        self.leases.lock().suspend(now_ms, stripe);
     }
 
     /// Drops the lease state of a volume that the metadata group reports as deleted.
-    pub fn forget(&mut self, volume: StripeId) {
-        self.leases.lock().forget(volume);
+    pub fn forget(&mut self, stripe: StripeId) {
+        self.leases.lock().forget(stripe);
     }
 
     /// Returns the volumes that currently block lease grants.
@@ -152,19 +152,19 @@ impl ReplicaServer {
     /// meanwhile.
     fn promise(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: Epoch,
         to: NodeId,
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) -> bool {
-        self.abort_pull((disk_store.disk_id(), volume), now_ms);
-        disk_store.unreserve_all(volume);
+        self.abort_pull((disk_store.disk_id(), stripe), now_ms);
+        disk_store.unreserve_all(stripe);
         let mut leases = self.leases.lock();
-        let may_promise = leases.may_promise(volume, epoch, to);
+        let may_promise = leases.may_promise(stripe, epoch, to);
         if may_promise {
-            leases.promise(now_ms, volume, epoch, to);
-            leases.note_copy(disk_store.disk_id(), volume, epoch);
+            leases.promise(now_ms, stripe, epoch, to);
+            leases.note_copy(disk_store.disk_id(), stripe, epoch);
         }
         may_promise
     }
@@ -176,11 +176,11 @@ impl ReplicaServer {
         by: Option<ConnId>,
         epoch: Epoch,
         session: StreamSession,
-        volume: StripeId,
+        stripe: StripeId,
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) -> bool {
-        let owner = self.owners.get(&(disk_store.disk_id(), volume)).copied();
+        let owner = self.owners.get(&(disk_store.disk_id(), stripe)).copied();
         let Some(owner) = owner.filter(|owner| Some(*owner) != by) else { return true };
         let Some(old) = self.stream(owner) else { return true };
         if (old.epoch, old.session) >= (epoch, session) {
@@ -211,9 +211,9 @@ impl ReplicaServer {
         let result = match result {
             Ok(mut promise) => {
                 stream.step(FencePhase::Promised);
-                let (volume, epoch, from) = (stream.volume, stream.epoch, stream.from);
+                let (stripe, epoch, from) = (stream.stripe, stream.epoch, stream.from);
                 // Compute the remaining time now, because it has decreased since the fence arrived.
-                promise.lease_owed_ms = self.leases.lock().owed_ms(now_ms, volume, epoch, from);
+                promise.lease_owed_ms = self.leases.lock().owed_ms(now_ms, stripe, epoch, from);
                 Ok(promise)
             }
             Err(refusal) => {

@@ -20,14 +20,14 @@ impl ReplicaServer {
     pub fn open_stream(
         &mut self,
         conn: ConnId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         from: NodeId,
         disk_store: &DiskStore,
     ) -> Result<(), Refusal> {
-        self.may_open(volume, replica, disk_store)?;
+        self.may_open(stripe, replica, disk_store)?;
         let stream = InboundStream::new(
-            volume,
+            stripe,
             replica,
             disk_store.disk_id(),
             from,
@@ -45,23 +45,23 @@ impl ReplicaServer {
     pub fn open_source(
         &mut self,
         conn: ConnId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         from: NodeId,
         protocol: u16,
         disk_store: &DiskStore,
     ) -> Result<(), Refusal> {
-        self.may_open(volume, replica, disk_store)?;
+        self.may_open(stripe, replica, disk_store)?;
         let disk = disk_store.disk_id();
-        self.replace_source(volume, from);
+        self.replace_source(stripe, from);
         self.may_be_source(disk)?;
-        self.add(conn, AcceptedConn::Source(SourceConn::new(volume, disk, from, protocol)));
+        self.add(conn, AcceptedConn::Source(SourceConn::new(stripe, disk, from, protocol)));
         Ok(())
     }
 
     fn may_open(
         &self,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         disk_store: &DiskStore,
     ) -> Result<(), Refusal> {
@@ -69,7 +69,7 @@ impl ReplicaServer {
         if disk_store.failure().is_some() {
             return Err(Refusal::DiskFailed);
         }
-        let report = disk_store.volume_report(volume).filter(|report| report.replica == replica);
+        let report = disk_store.volume_report(stripe).filter(|report| report.replica == replica);
         match report {
             None => Err(Refusal::Unknown),
             Some(_) if self.conns.len() >= CONNS_MAX => Err(Refusal::Full),
@@ -87,7 +87,7 @@ impl ReplicaServer {
         match self.conns.remove(&conn) {
             None | Some(AcceptedConn::Source(_)) => {}
             Some(AcceptedConn::Stream(stream)) => {
-                let replica_key = (stream.disk, stream.volume);
+                let replica_key = (stream.disk, stream.stripe);
                 assert_eq!(
                     stream.disk,
                     disk_store.disk_id(),
@@ -97,7 +97,7 @@ impl ReplicaServer {
                 if self.owners.get(&replica_key) == Some(&conn) {
                     self.owners.remove(&replica_key);
                     // The engine that reserved this space is gone.
-                    disk_store.unreserve_all(stream.volume);
+                    disk_store.unreserve_all(stream.stripe);
                     self.abort_pull_of(replica_key, conn, now_ms);
                 }
             }
@@ -139,8 +139,8 @@ impl ReplicaServer {
     ) {
         let disk = disk_store.disk_id();
         let is_on = |conn: &AcceptedConn| match conn {
-            AcceptedConn::Stream(stream) => stream.disk == disk && fits(stream.volume),
-            AcceptedConn::Source(source) => source.disk == disk && fits(source.volume),
+            AcceptedConn::Stream(stream) => stream.disk == disk && fits(stream.stripe),
+            AcceptedConn::Source(source) => source.disk == disk && fits(source.stripe),
         };
         let conns = self.conns.iter().filter(|(_, conn)| is_on(conn)).map(|(id, _)| *id);
         let mut conns: Vec<ConnId> = conns.collect();
@@ -153,7 +153,7 @@ impl ReplicaServer {
     /// Routes an acknowledgement to its stream or catch-up. Returns it if it is for the local
     /// engine.
     pub(super) fn ack(&mut self, ack: Ack, disk_store: &mut DiskStore, now_ms: u64) -> Option<Ack> {
-        let replica_key = (disk_store.disk_id(), ack.volume);
+        let replica_key = (disk_store.disk_id(), ack.stripe);
         let pulled = self.pull_acked(replica_key, ack, disk_store, now_ms);
         let Some(conn) = self.owners.get(&replica_key).copied() else {
             return (!pulled).then_some(ack);
@@ -172,13 +172,13 @@ impl ReplicaServer {
     /// Routes the rejection of an append. Returns whether it is for the local engine.
     pub(super) fn refused(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         session: StreamSession,
         refusal: Refusal,
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) -> bool {
-        let replica_key = (disk_store.disk_id(), volume);
+        let replica_key = (disk_store.disk_id(), stripe);
         if self.pull_refused(replica_key, session, refusal, disk_store, now_ms) {
             return false;
         }
@@ -270,10 +270,10 @@ impl ReplicaServer {
                 self.status_done(conn, tag, call, result);
             }
             (
-                PendingCall::Reserve { conn, tag, volume, range },
+                PendingCall::Reserve { conn, tag, stripe, range },
                 Event::Reserved { tag: call, granted },
             ) => {
-                self.reserved(conn, tag, call, granted, (volume, range), disk_store, now_ms);
+                self.reserved(conn, tag, call, granted, (stripe, range), disk_store, now_ms);
             }
             (PendingCall::Question { conn }, answer) => self.source_answers(conn, answer),
             (PendingCall::Pull { replica_key, number, reserved }, answer) => {

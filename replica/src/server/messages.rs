@@ -36,7 +36,7 @@ impl ReplicaServer {
     ) {
         let Some(stream) = self.stream(conn) else { return };
         assert_eq!(stream.disk, disk_store.disk_id(), "the connection belongs to another disk");
-        let (volume, epoch, session) = (stream.volume, stream.epoch, stream.session);
+        let (stripe, epoch, session) = (stream.stripe, stream.epoch, stream.session);
         let promised = stream.is(FencePhase::Promised);
         match message {
             ToReplica::Fence(fence, session) => {
@@ -44,7 +44,7 @@ impl ReplicaServer {
             }
             ToReplica::Release(of) => {
                 let from = stream.from;
-                self.leases.lock().release(volume, of, from);
+                self.leases.lock().release(stripe, of, from);
             }
             // Ignore messages that were in flight when the engine requested a new promise.
             ToReplica::Commit(_) | ToReplica::Unreserve { .. } | ToReplica::Load(_)
@@ -58,12 +58,12 @@ impl ReplicaServer {
                 );
             }
             ToReplica::Append(append) => self.append(conn, append, disk_store, now_ms),
-            ToReplica::Commit(lsn) => disk_store.advance_commit(volume, lsn),
+            ToReplica::Commit(lsn) => disk_store.advance_commit(stripe, lsn),
             ToReplica::Load(load) => {
-                self.send(conn, FromReplica::Share(disk_store.report_load(volume, load, now_ms)))
+                self.send(conn, FromReplica::Share(disk_store.report_load(stripe, load, now_ms)))
             }
             ToReplica::Truncate(truncate) => {
-                if truncate.volume != volume || truncate.epoch != epoch {
+                if truncate.stripe != stripe || truncate.epoch != epoch {
                     return self.violation(
                         conn,
                         "a truncate request for another volume or epoch",
@@ -89,7 +89,7 @@ impl ReplicaServer {
                         now_ms,
                     );
                 }
-                if !stream.has(range, || size_of(disk_store, volume)) {
+                if !stream.has(range, || size_of(disk_store, stripe)) {
                     let result = Err(ReadFailure::Refused(Refusal::Behind { wanted: at }));
                     return self.send(conn, FromReplica::ReadDone { tag, result });
                 }
@@ -109,14 +109,14 @@ impl ReplicaServer {
                         now_ms,
                     );
                 }
-                if !stream.has(range, || size_of(disk_store, volume)) {
+                if !stream.has(range, || size_of(disk_store, stripe)) {
                     let result = Err(ReadFailure::Refused(Refusal::Behind { wanted: at }));
                     return self.send(conn, FromReplica::StatusDone { tag, result });
                 }
                 if self.ask(conn, RequestKey::Status(tag), disk_store, now_ms) {
                     let call =
                         self.call(conn, RequestKey::Status(tag), PendingCall::Status { conn, tag });
-                    disk_store.status(call, volume, epoch, at, range);
+                    disk_store.status(call, stripe, epoch, at, range);
                 }
             }
             ToReplica::Reserve { tag, range } => {
@@ -128,20 +128,20 @@ impl ReplicaServer {
                         now_ms,
                     );
                 }
-                if !stream.has(range, || size_of(disk_store, volume)) {
+                if !stream.has(range, || size_of(disk_store, stripe)) {
                     return self.send(conn, FromReplica::Reserved { tag, granted: false });
                 }
                 if self.ask(conn, RequestKey::Reserve(tag), disk_store, now_ms) {
-                    let call = PendingCall::Reserve { conn, tag, volume, range };
+                    let call = PendingCall::Reserve { conn, tag, stripe, range };
                     let call = self.call(conn, RequestKey::Reserve(tag), call);
                     // An engine gives up its slots when it asks for a reservation.
                     self.spend(conn, Credits { slots: u64::MAX, wal_bytes: 0 }, disk_store, now_ms);
-                    disk_store.reserve(call, volume, range);
+                    disk_store.reserve(call, stripe, range);
                 }
             }
             ToReplica::Unreserve { tag, range } => {
                 if !is_valid_length(range, REQUEST_BLOCKS_MAX)
-                    || !stream.has(range, || size_of(disk_store, volume))
+                    || !stream.has(range, || size_of(disk_store, stripe))
                 {
                     return self.violation(
                         conn,
@@ -151,7 +151,7 @@ impl ReplicaServer {
                     );
                 }
                 let call = stream.asked.get(&RequestKey::Reserve(tag)).copied().flatten();
-                disk_store.unreserve(call.unwrap_or(ANSWERED), volume, range);
+                disk_store.unreserve(call.unwrap_or(ANSWERED), stripe, range);
             }
             ToReplica::CatchUp(catch_up) => {
                 if (catch_up.epoch, catch_up.session) != (epoch, session) {
@@ -163,14 +163,14 @@ impl ReplicaServer {
                     );
                 }
                 let generation = stream.generation;
-                self.start_pull(Some(conn), volume, generation, catch_up, disk_store, now_ms);
+                self.start_pull(Some(conn), stripe, generation, catch_up, disk_store, now_ms);
             }
         }
     }
 
     fn append(&mut self, conn: ConnId, append: Append, disk_store: &mut DiskStore, now_ms: u64) {
         let Some(stream) = self.stream(conn) else { return };
-        if append.volume != stream.volume
+        if append.stripe != stream.stripe
             || append.epoch != stream.epoch
             || append.session != stream.session
         {
@@ -249,12 +249,12 @@ impl ReplicaServer {
             stream.reads.pop_front();
             stream.read_bytes += bytes;
             stream.claim_held_bytes();
-            let (volume, epoch) = (stream.volume, stream.epoch);
+            let (stripe, epoch) = (stream.stripe, stream.epoch);
             let call =
                 self.call(conn, RequestKey::Read(tag), PendingCall::Read { conn, tag, bytes });
             match auth_only {
-                true => disk_store.read_auth(call, volume, epoch, at, range),
-                false => disk_store.read(call, volume, epoch, at, range),
+                true => disk_store.read_auth(call, stripe, epoch, at, range),
+                false => disk_store.read(call, stripe, epoch, at, range),
             }
         }
     }
@@ -314,13 +314,13 @@ impl ReplicaServer {
         tag: StreamTag,
         call: Tag,
         granted: bool,
-        (volume, range): (StripeId, BlockRange),
+        (stripe, range): (StripeId, BlockRange),
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
         if !self.take_pending(conn, RequestKey::Reserve(tag), call) {
             if granted {
-                disk_store.unreserve(call, volume, range);
+                disk_store.unreserve(call, stripe, range);
             }
             return;
         }
@@ -346,8 +346,8 @@ fn is_valid_length(range: BlockRange, blocks_max: u64) -> bool {
     range.count > 0 && range.count <= blocks_max
 }
 
-fn size_of(disk_store: &DiskStore, volume: StripeId) -> u64 {
-    disk_store.volume_report(volume).map_or(0, |report| report.blocks)
+fn size_of(disk_store: &DiskStore, stripe: StripeId) -> u64 {
+    disk_store.volume_report(stripe).map_or(0, |report| report.blocks)
 }
 
 fn failure(error: ReadError) -> ReadFailure {

@@ -67,7 +67,7 @@ pub enum ServerOutput {
     /// serves another read.
     EngineFenced {
         /// The volume whose local engine may have to stop.
-        volume: StripeId,
+        stripe: StripeId,
         /// The higher epoch.
         promised: Epoch,
     },
@@ -86,7 +86,7 @@ pub enum ServerOutput {
         /// The disk whose store must be passed with every call about this connection.
         disk: DiskId,
         /// The volume whose data is to be fetched.
-        volume: StripeId,
+        stripe: StripeId,
         /// The replica to connect to.
         source: CatchUpSource,
     },
@@ -99,7 +99,7 @@ pub enum ServerOutput {
         /// The disk of the replica that fetched.
         disk: DiskId,
         /// The volume whose catch-up has ended.
-        volume: StripeId,
+        stripe: StripeId,
         /// The local engine's stream.
         session: StreamSession,
         /// The last record that the local replica holds now.
@@ -142,7 +142,7 @@ enum AcceptedConn {
 #[derive(Clone, Debug)]
 pub struct PullReport {
     /// The volume whose replica is catching up.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The current primary source, if there is one.
     pub source: Option<CatchUpSource>,
     /// The name of the current state.
@@ -184,10 +184,10 @@ impl ReplicaServer {
         self.disks.entry(disk_store.disk_id()).or_default();
         for report in disk_store.volumes() {
             let mut leases = self.leases.lock();
-            leases.note_copy(disk_store.disk_id(), report.volume, report.promised);
-            leases.adopt(now_ms, report.volume, report.promised);
+            leases.note_copy(disk_store.disk_id(), report.stripe, report.promised);
+            leases.adopt(now_ms, report.stripe, report.promised);
             if !report.floored {
-                leases.suspend(now_ms, report.volume);
+                leases.suspend(now_ms, report.stripe);
             }
         }
     }
@@ -196,17 +196,17 @@ impl ReplicaServer {
     /// call with that disk.
     pub fn disown(&mut self, disk_store: &mut DiskStore, now_ms: u64) {
         for report in disk_store.volumes() {
-            self.delete(report.volume, disk_store, now_ms);
+            self.delete(report.stripe, disk_store, now_ms);
         }
         self.disks.remove(&disk_store.disk_id());
     }
 
     /// Closes the connections, ends the catch-up and drops the leases of a replica that is being
     /// deleted. Call this together with [`DiskStore::delete_volume`].
-    pub fn delete(&mut self, volume: StripeId, disk_store: &mut DiskStore, now_ms: u64) {
-        self.close_all(disk_store, now_ms, "the replica is deleted", |at| at == volume);
-        self.abort_pull((disk_store.disk_id(), volume), now_ms);
-        self.leases.lock().remove_copy(now_ms, disk_store.disk_id(), volume);
+    pub fn delete(&mut self, stripe: StripeId, disk_store: &mut DiskStore, now_ms: u64) {
+        self.close_all(disk_store, now_ms, "the replica is deleted", |at| at == stripe);
+        self.abort_pull((disk_store.disk_id(), stripe), now_ms);
+        self.leases.lock().remove_copy(now_ms, disk_store.disk_id(), stripe);
     }
 
     /// Handles a disk store event. Every event must pass through here first. Returns the event if
@@ -219,9 +219,9 @@ impl ReplicaServer {
     ) -> Option<Event> {
         match event {
             Event::Ack(ack) => self.ack(ack, disk_store, now_ms).map(Event::Ack),
-            Event::Refused { volume, session, refusal } => self
-                .refused(volume, session, refusal, disk_store, now_ms)
-                .then_some(Event::Refused { volume, session, refusal }),
+            Event::Refused { stripe, session, refusal } => self
+                .refused(stripe, session, refusal, disk_store, now_ms)
+                .then_some(Event::Refused { stripe, session, refusal }),
             Event::CreditsGrew => {
                 self.credits_grew(disk_store, now_ms);
                 Some(Event::CreditsGrew)
@@ -273,13 +273,13 @@ impl ReplicaServer {
     /// Returns how long the engine of `epoch` on `node` must wait before it serves. The driver uses
     /// this for `Promise::lease_owed_ms` of a local engine. The server fills it in for remote ones.
     #[must_use]
-    pub fn owed_ms(&self, volume: StripeId, epoch: Epoch, node: NodeId, now_ms: u64) -> u64 {
-        self.leases.lock().owed_ms(now_ms, volume, epoch, node)
+    pub fn owed_ms(&self, stripe: StripeId, epoch: Epoch, node: NodeId, now_ms: u64) -> u64 {
+        self.leases.lock().owed_ms(now_ms, stripe, epoch, node)
     }
 
     /// Records that the local engine of `epoch` has stopped serving reads.
-    pub fn local_release(&mut self, volume: StripeId, epoch: Epoch) {
-        self.leases.lock().release(volume, epoch, self.node);
+    pub fn local_release(&mut self, stripe: StripeId, epoch: Epoch) {
+        self.leases.lock().release(stripe, epoch, self.node);
     }
 
     /// Answers a node's renewal.

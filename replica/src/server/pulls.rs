@@ -64,19 +64,19 @@ impl ReplicaServer {
     /// unless a newer fence or another call supersedes it.
     pub fn local_catch_up(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         catch_up: CatchUp,
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        self.start_pull(None, volume, Generation::ZERO, catch_up, disk_store, now_ms);
+        self.start_pull(None, stripe, Generation::ZERO, catch_up, disk_store, now_ms);
     }
 
     /// Reports the running and waiting catch-ups.
     #[must_use]
     pub fn pulls(&self) -> Vec<PullReport> {
-        let report = |((_, volume), pull): (&ReplicaKey, &Pull)| PullReport {
-            volume: *volume,
+        let report = |((_, stripe), pull): (&ReplicaKey, &Pull)| PullReport {
+            stripe: *stripe,
             source: pull.puller.source(),
             state: pull.puller.state().name(),
             last: pull.puller.last(),
@@ -88,20 +88,20 @@ impl ReplicaServer {
     pub(super) fn start_pull(
         &mut self,
         by: Option<ConnId>,
-        volume: StripeId,
+        stripe: StripeId,
         generation: Generation,
         mut catch_up: CatchUp,
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        let replica_key = (self.adopted(disk_store), volume);
+        let replica_key = (self.adopted(disk_store), stripe);
         self.abort_pull(replica_key, now_ms);
         let session = catch_up.session;
-        let Some(report) = disk_store.volume_report(volume) else {
+        let Some(report) = disk_store.volume_report(stripe) else {
             return self.notify(by, replica_key, session, Err(Refusal::Unknown.into()));
         };
         catch_up.sources.truncate(SOURCES_MAX);
-        let job = CatchUpJob { volume, history: report.history, generation, catch_up };
+        let job = CatchUpJob { stripe, history: report.history, generation, catch_up };
         self.pulls.last_number += 1;
         let (earlier, late, _) = self.pulls.ended.remove(&replica_key).unwrap_or_default();
         let (mut puller, number) = (Puller::new(job, earlier), self.pulls.last_number);
@@ -184,8 +184,8 @@ impl ReplicaServer {
             Err(error) => {
                 self.pulls.logs_paused_ms.retain(|_, until_ms| *until_ms > now_ms);
                 self.pulls.logs_paused_ms.entry(replica_key).or_insert_with(|| {
-                    let (disk, volume) = replica_key;
-                    tracing::warn!(%volume, %disk, %error, "a replica's catch-up failed");
+                    let (disk, stripe) = replica_key;
+                    tracing::warn!(volume = %stripe, %disk, %error, "a replica's catch-up failed");
                     now_ms + LOG_INTERVAL_MS
                 });
             }
@@ -200,13 +200,13 @@ impl ReplicaServer {
     fn notify(
         &mut self,
         by: Option<ConnId>,
-        (disk, volume): ReplicaKey,
+        (disk, stripe): ReplicaKey,
         session: StreamSession,
         result: Result<Lsn, CatchUpError>,
     ) {
         match by {
             Some(conn) => self.send(conn, FromReplica::CaughtUp(session, result)),
-            None => self.out.push(ServerOutput::CaughtUp { disk, volume, session, result }),
+            None => self.out.push(ServerOutput::CaughtUp { disk, stripe, session, result }),
         }
     }
 
@@ -436,8 +436,8 @@ impl ReplicaServer {
         if let Some(pull) = self.pulls.pulls.get_mut(&replica_key) {
             pull.links.insert(source_conn, link);
         }
-        let (disk, volume) = replica_key;
-        self.out.push(ServerOutput::Connect { pull: link, disk, volume, source });
+        let (disk, stripe) = replica_key;
+        self.out.push(ServerOutput::Connect { pull: link, disk, stripe, source });
     }
 
     fn call_disk_store(
@@ -447,19 +447,19 @@ impl ReplicaServer {
         call: DiskStoreCall,
         disk_store: &mut DiskStore,
     ) {
-        let volume = replica_key.1;
+        let stripe = replica_key.1;
         let reserved = match &call {
             DiskStoreCall::Reserve(range) => Some(*range),
             _ => None,
         };
         let mut tag = || self.calls.add(PendingCall::Pull { replica_key, number, reserved });
         match call {
-            DiskStoreCall::SettleAll => disk_store.settle_all(tag(), volume),
-            DiskStoreCall::BeginPass(opened) => disk_store.begin_pass(tag(), volume, opened),
-            DiskStoreCall::Fill(slots, applied) => disk_store.fill(tag(), volume, slots, applied),
-            DiskStoreCall::FillDone(opened) => disk_store.fill_done(tag(), volume, opened),
-            DiskStoreCall::DropDeleted(opened) => disk_store.drop_deleted_snapshots(volume, opened),
-            DiskStoreCall::Reserve(range) => disk_store.reserve_for_catch_up(tag(), volume, range),
+            DiskStoreCall::SettleAll => disk_store.settle_all(tag(), stripe),
+            DiskStoreCall::BeginPass(opened) => disk_store.begin_pass(tag(), stripe, opened),
+            DiskStoreCall::Fill(slots, applied) => disk_store.fill(tag(), stripe, slots, applied),
+            DiskStoreCall::FillDone(opened) => disk_store.fill_done(tag(), stripe, opened),
+            DiskStoreCall::DropDeleted(opened) => disk_store.drop_deleted_snapshots(stripe, opened),
+            DiskStoreCall::Reserve(range) => disk_store.reserve_for_catch_up(tag(), stripe, range),
             DiskStoreCall::Append(append) => {
                 let records = disk_store.append(append);
                 self.keep_spare(records);

@@ -19,7 +19,7 @@ const LSN_MAX: Lsn = Lsn::new(u64::MAX / 2);
 /// An inbound connection of a replica that catches up.
 #[derive(Debug)]
 pub(super) struct SourceConn {
-    pub(super) volume: StripeId,
+    pub(super) stripe: StripeId,
     pub(super) disk: DiskId,
     from: NodeId,
     /// The protocol version that both nodes speak.
@@ -31,15 +31,15 @@ pub(super) struct SourceConn {
 }
 
 impl SourceConn {
-    pub(super) fn new(volume: StripeId, disk: DiskId, from: NodeId, protocol: u16) -> Self {
-        Self { volume, disk, from, protocol, settle: LSN_MAX, asked: false }
+    pub(super) fn new(stripe: StripeId, disk: DiskId, from: NodeId, protocol: u16) -> Self {
+        Self { stripe, disk, from, protocol, settle: LSN_MAX, asked: false }
     }
 }
 
 impl ReplicaServer {
     /// Closes a node's existing catch-up connection for the volume, since it may have only one.
-    pub(super) fn replace_source(&mut self, volume: StripeId, from: NodeId) {
-        let same = |conn: &AcceptedConn| matches!(conn, AcceptedConn::Source(source) if source.volume == volume && source.from == from);
+    pub(super) fn replace_source(&mut self, stripe: StripeId, from: NodeId) {
+        let same = |conn: &AcceptedConn| matches!(conn, AcceptedConn::Source(source) if source.stripe == stripe && source.from == from);
         let older = self.conns.iter().find(|(_, conn)| same(conn)).map(|(id, _)| *id);
         if let Some(older) = older {
             self.conns.remove(&older);
@@ -68,7 +68,7 @@ impl ReplicaServer {
         if let CatchUpRequest::Open { settle, .. } = question {
             source.settle = settle;
         }
-        let SourceConn { volume, protocol, settle, .. } = *source;
+        let SourceConn { stripe, protocol, settle, .. } = *source;
         // A legacy sink needs whole slots.
         let is_legacy = protocol < PARTIAL_SLOTS_SINCE;
         assert_eq!(source.disk, disk_store.disk_id(), "the connection belongs to another disk");
@@ -80,7 +80,7 @@ impl ReplicaServer {
                 now_ms,
             );
         }
-        let report = disk_store.volume_report(volume);
+        let report = disk_store.volume_report(stripe);
         let blocks = report.as_ref().map_or(0, |report| report.blocks);
         let is_in_range = match question {
             CatchUpRequest::Open { above, settle } => above <= LSN_MAX && settle <= LSN_MAX,
@@ -118,23 +118,23 @@ impl ReplicaServer {
         let tag = self.calls.add(PendingCall::Question { conn });
         match question {
             CatchUpRequest::Open { above, settle } => {
-                disk_store.source_open(tag, volume, above, settle)
+                disk_store.source_open(tag, stripe, above, settle)
             }
             CatchUpRequest::Slots { from, above } if !is_legacy => {
-                disk_store.source_changes(tag, volume, None, from, above)
+                disk_store.source_changes(tag, stripe, None, from, above)
             }
             CatchUpRequest::MapSlots { map, from, above } if !is_legacy => {
-                disk_store.source_changes(tag, volume, Some(map), from, above)
+                disk_store.source_changes(tag, stripe, Some(map), from, above)
             }
             CatchUpRequest::Slots { from, above }
             | CatchUpRequest::WholeSlots { map: None, from, above } => {
-                disk_store.source_slots(tag, volume, from, above)
+                disk_store.source_slots(tag, stripe, from, above)
             }
             CatchUpRequest::MapSlots { map, from, above }
             | CatchUpRequest::WholeSlots { map: Some(map), from, above } => {
-                disk_store.source_map_slots(tag, volume, FillPass { map, above }, from)
+                disk_store.source_map_slots(tag, stripe, FillPass { map, above }, from)
             }
-            CatchUpRequest::Records { from } => disk_store.source_records(tag, volume, from),
+            CatchUpRequest::Records { from } => disk_store.source_records(tag, stripe, from),
         }
     }
 

@@ -54,7 +54,7 @@ pub(super) struct WaitingRead {
 /// An inbound replication stream.
 #[derive(Debug)]
 pub(super) struct InboundStream {
-    pub(super) volume: StripeId,
+    pub(super) stripe: StripeId,
     pub(super) replica: ReplicaId,
     pub(super) disk: DiskId,
     pub(super) from: NodeId,
@@ -81,14 +81,14 @@ pub(super) struct InboundStream {
 
 impl InboundStream {
     pub(super) fn new(
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
         disk: DiskId,
         from: NodeId,
         read_memory: MemoryClaim,
     ) -> Self {
         Self {
-            volume,
+            stripe,
             replica,
             disk,
             from,

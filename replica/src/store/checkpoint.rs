@@ -374,7 +374,7 @@ impl SlotStore {
                         unreachable!("the volume was looked up above")
                     };
                     volume.encode_root(page);
-                    identity.owner = volume.state.volume.to_bytes();
+                    identity.owner = volume.state.stripe.to_bytes();
                 }
                 None => running.gone.push(index),
             }

@@ -119,12 +119,12 @@ impl SlotStore {
     }
 
     /// Makes the next checkpoint move the pinned leaf of `slot`, if its page is to be vacated.
-    pub(crate) fn vacate_leaf(&mut self, volume: StripeId, slot: SlotNo) {
+    pub(crate) fn vacate_leaf(&mut self, stripe: StripeId, slot: SlotNo) {
         let Some(boundary) = self.compaction.boundary else { return };
-        let (index, leaf) = self.key(volume, slot);
+        let (index, leaf) = self.key(stripe, slot);
         let stored = self.volumes.get(index).map(|head| head.map.leaf(leaf));
         if stored.is_some_and(|it| !it.is_none() && it.page / SLOT_PAGES >= boundary) {
-            self.prepare_update(volume, slot);
+            self.prepare_update(stripe, slot);
         }
     }
 

@@ -38,7 +38,7 @@ impl SlotStore {
             if let Some(leaf) = found {
                 self.fold_scans.insert(index, leaf + 1);
                 self.folded_by = self.superblock.generation + 1;
-                return Some((head.state.volume, LeafNo(leaf)));
+                return Some((head.state.stripe, LeafNo(leaf)));
             }
         }
     }

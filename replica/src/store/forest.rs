@@ -32,8 +32,8 @@ pub(crate) enum MapId {
 }
 
 impl From<StripeId> for MapId {
-    fn from(volume: StripeId) -> Self {
-        Self::Head(volume)
+    fn from(stripe: StripeId) -> Self {
+        Self::Head(stripe)
     }
 }
 
@@ -50,8 +50,8 @@ pub(super) struct Lineage {
 
 impl Lineage {
     /// Returns the lineage of a map without a parent.
-    pub(super) fn root(volume: StripeId) -> Self {
-        Self { family: volume, parent: None, since: Lsn::ZERO }
+    pub(super) fn root(stripe: StripeId) -> Self {
+        Self { family: stripe, parent: None, since: Lsn::ZERO }
     }
 }
 
@@ -182,7 +182,7 @@ impl Volumes {
     #[inline]
     pub(super) fn index(&self, map: impl Into<MapId>) -> Option<u32> {
         match (map.into(), self.recent.get()) {
-            (MapId::Head(volume), Some((recent, index))) if volume == recent => Some(index),
+            (MapId::Head(stripe), Some((recent, index))) if stripe == recent => Some(index),
             (map, _) => self.find(map),
         }
     }
@@ -190,9 +190,9 @@ impl Volumes {
     #[inline(never)]
     fn find(&self, map: MapId) -> Option<u32> {
         match map {
-            MapId::Head(volume) => {
-                let index = *self.by_id.get(&volume)?;
-                self.recent.set(Some((volume, index)));
+            MapId::Head(stripe) => {
+                let index = *self.by_id.get(&stripe)?;
+                self.recent.set(Some((stripe, index)));
                 Some(index)
             }
             other => self.by_name.get(&other).copied(),
@@ -231,12 +231,12 @@ impl Volumes {
     /// Iterates over the indexes of a volume's frozen maps in a range of LSNs, oldest first.
     pub(super) fn frozen_of(
         &self,
-        volume: StripeId,
+        stripe: StripeId,
         lsns: RangeInclusive<Lsn>,
     ) -> impl DoubleEndedIterator<Item = u32> {
         let (first, last) = lsns.into_inner();
         self.frozen
-            .range((volume, first.min(last), 0)..=(volume, last, u32::MAX))
+            .range((stripe, first.min(last), 0)..=(stripe, last, u32::MAX))
             .map(|(.., index)| *index)
     }
 
@@ -283,8 +283,8 @@ impl Volumes {
     }
 
     /// Whether a replica of `volume` may be added.
-    pub(super) fn accepts(&self, volume: StripeId, snapshots: bool) -> bool {
-        !self.by_id.contains_key(&volume)
+    pub(super) fn accepts(&self, stripe: StripeId, snapshots: bool) -> bool {
+        !self.by_id.contains_key(&stripe)
             && self.by_id.len() < VOLUMES_MAX
             && self.has_index(snapshots)
     }
@@ -305,7 +305,7 @@ impl Volumes {
     /// or its index is out of range.
     pub(super) fn insert(&mut self, index: u32, mut map: StoredReplica) -> bool {
         if index as usize >= MAPS_MAX
-            || (map.is_replica() && self.by_id.contains_key(&map.state.volume))
+            || (map.is_replica() && self.by_id.contains_key(&map.state.stripe))
         {
             return false;
         }
@@ -328,16 +328,16 @@ impl Volumes {
     /// Indexes a map by its name. If two frozen maps have the same id, the listed one is indexed.
     pub(super) fn register(&mut self, index: u32) {
         let Some(map) = self.get(index) else { return };
-        let (name, volume, lsn) = (map.name(), map.state.volume, map.state.applied);
+        let (name, stripe, lsn) = (map.name(), map.state.stripe, map.state.applied);
         match map.frozen.as_deref().map(|frozen| (frozen.retention, frozen.cursor)) {
             None if map.removing => {}
             None if map.staging => drop(self.by_name.insert(name, index)),
             None => {
                 self.recent.take();
-                self.by_id.insert(volume, index);
+                self.by_id.insert(stripe, index);
             }
             Some((retention, cursor)) => {
-                self.frozen.insert((volume, lsn, index));
+                self.frozen.insert((stripe, lsn, index));
                 if cursor.is_none()
                     && (retention == Retention::Listed || !self.by_name.contains_key(&name))
                 {
@@ -352,9 +352,9 @@ impl Volumes {
         let Some(name) = self.get(index).map(StoredReplica::name) else { return };
         match name {
             _ if self.index(name) != Some(index) => {}
-            MapId::Head(volume) => {
+            MapId::Head(stripe) => {
                 self.recent.take();
-                self.by_id.remove(&volume);
+                self.by_id.remove(&stripe);
             }
             _ => drop(self.by_name.remove(&name)),
         }
@@ -400,7 +400,7 @@ impl Volumes {
     pub(super) fn forget(&mut self, index: u32) {
         self.unlink(index);
         if let Some(map) = self.entries[index as usize].take() {
-            self.frozen.remove(&(map.state.volume, map.state.applied, index));
+            self.frozen.remove(&(map.state.stripe, map.state.applied, index));
         }
         self.dirty.remove(index);
         self.unused.insert(index);

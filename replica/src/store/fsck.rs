@@ -44,7 +44,7 @@ impl Default for FsckOptions<'_> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeSummary {
     /// The volume that the replica belongs to.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The id of this replica.
     pub replica: ReplicaId,
     /// The volume's history.
@@ -196,13 +196,13 @@ impl StoreChecker<'_> {
     ) -> Result<Option<VolumeSummary>, StoreError> {
         let Some(volume) = self.image.volumes.get(index) else { return Ok(None) };
         let (state, family) = (&volume.state, volume.lineage.family);
-        let (id, is_frozen) = (state.volume, volume.frozen.is_some());
+        let (id, is_frozen) = (state.stripe, volume.frozen.is_some());
         let snapshots = match volume.is_replica() {
             true => self.image.volumes.snapshots(id, Lsn::new(u64::MAX)),
             false => Vec::new(),
         };
         let mut summary = VolumeSummary {
-            volume: id,
+            stripe: id,
             replica: state.replica,
             history: state.history,
             blocks: state.blocks,
@@ -248,7 +248,7 @@ impl StoreChecker<'_> {
                 // its slots may be newer than its applied LSN.
                 let newest = summary.applied.max(summary.fetched);
                 if lsn > newest && !summary.removing {
-                    self.image.faults.push(Inconsistency::SlotNewer { volume: id, slot, lsn });
+                    self.image.faults.push(Inconsistency::SlotNewer { stripe: id, slot, lsn });
                 }
                 summary.tombstones += u64::from(record.phys.is_none());
                 summary.mapped_slots += u64::from(record.phys.is_some());
@@ -293,19 +293,19 @@ impl StoreChecker<'_> {
     }
 
     /// Records that a map record refers to `space`, and returns whether that is marked as data.
-    fn name(&mut self, volume: StripeId, space: Allocation, is_inherited: bool) -> bool {
+    fn name(&mut self, stripe: StripeId, space: Allocation, is_inherited: bool) -> bool {
         let pool = &self.image.blocks;
         let (phys, mask, is_marked) = match space {
             Allocation::Slot(slot) => (slot, BlockMask::MAX, pool.mapped(slot) == 0),
             Allocation::Block(it) => (it.slot(), it.bit(), pool.mapped(it.slot()) & it.bit() != 0),
         };
         if !is_marked || self.image.slots.get(phys) != Some(SlotState::Data) {
-            self.image.faults.push(Inconsistency::SlotNotData { phys, volume });
+            self.image.faults.push(Inconsistency::SlotNotData { phys, stripe });
             return false;
         }
         let masks = if is_inherited { &mut self.inherited } else { &mut self.named };
         if !is_inherited && masks[phys.0 as usize] & mask != 0 {
-            self.image.faults.push(Inconsistency::SlotSharedTwice { phys, volume });
+            self.image.faults.push(Inconsistency::SlotSharedTwice { phys, stripe });
         }
         masks[phys.0 as usize] |= mask;
         true
@@ -315,7 +315,7 @@ impl StoreChecker<'_> {
     fn blocks(
         &mut self,
         disk: &mut dyn Disk,
-        (volume, family): (StripeId, StripeId),
+        (stripe, family): (StripeId, StripeId),
         slot: SlotNo,
         record: &MapRecord,
         space: Allocation,
@@ -330,12 +330,12 @@ impl StoreChecker<'_> {
             let block = BlockNo::new(slot.first_block().get() + at as u64);
             let nth = record.block(at).and_then(|it| it.0.checked_sub(first.0));
             let bytes = nth.and_then(|nth| data.chunks_exact(BLOCK_BYTES).nth(nth as usize));
-            let Some(bytes) = bytes.filter(|_| !(self.options.skip)(volume, block)) else {
+            let Some(bytes) = bytes.filter(|_| !(self.options.skip)(stripe, block)) else {
                 continue;
             };
             self.blocks_checked += 1;
             if bound_crc(block_crc(bytes), family, block) != record.crcs[at] {
-                self.image.faults.push(Inconsistency::Block { volume, block });
+                self.image.faults.push(Inconsistency::Block { stripe, block });
             }
         }
         Ok(())
@@ -412,7 +412,7 @@ impl fmt::Display for FsckReport {
 impl fmt::Display for VolumeSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let encrypted = if self.encrypted { ", encrypted" } else { "" };
-        writeln!(f, "volume {} ({} blocks{encrypted})", self.volume, self.blocks)?;
+        writeln!(f, "volume {} ({} blocks{encrypted})", self.stripe, self.blocks)?;
         writeln!(f, "  replica {}, history {}", self.replica, self.history)?;
         writeln!(
             f,

@@ -47,29 +47,29 @@ pub enum Inconsistency {
     #[error("slot {} is shared with a snapshot, but no snapshot owns it", _0.0)]
     SlotOrphaned(PhysSlot),
     /// Two map records own the same slot.
-    #[error("slot {} is named by two map records, one of volume {volume}", phys.0)]
+    #[error("slot {} is named by two map records, one of volume {stripe}", phys.0)]
     SlotSharedTwice {
         /// The physical slot that both records name.
         phys: PhysSlot,
         /// The volume of the second map record.
-        volume: StripeId,
+        stripe: StripeId,
     },
     /// A map record names a slot that is not marked as data.
-    #[error("a map record of volume {volume} names slot {}, which is not marked as data", phys.0)]
+    #[error("a map record of volume {stripe} names slot {}, which is not marked as data", phys.0)]
     SlotNotData {
         /// The physical slot that the record names.
         phys: PhysSlot,
         /// The volume whose map contains the record.
-        volume: StripeId,
+        stripe: StripeId,
     },
     /// A slot is marked as data but no map record names it.
     #[error("slot {} is marked as data, but no map record names it", _0.0)]
     SlotLeaked(PhysSlot),
     /// A map record's LSN is above both the applied and the fetched LSN.
-    #[error("slot {slot} of volume {volume} is as of LSN {lsn}, above all applied or fetched")]
+    #[error("slot {slot} of volume {stripe} is as of LSN {lsn}, above all applied or fetched")]
     SlotNewer {
         /// The volume whose map contains the record.
-        volume: StripeId,
+        stripe: StripeId,
         /// The slot of the volume.
         slot: SlotNo,
         /// The LSN in the map record.
@@ -79,10 +79,10 @@ pub enum Inconsistency {
     #[error("a WAL record names slot {}, which holds metadata or does not exist", _0.0)]
     ExternalNotFree(PhysSlot),
     /// A block does not match its checksum.
-    #[error("block {block} of volume {volume} does not match its checksum")]
+    #[error("block {block} of volume {stripe} does not match its checksum")]
     Block {
         /// The volume that contains the corrupt block.
-        volume: StripeId,
+        stripe: StripeId,
         /// The block's address in the volume.
         block: BlockNo,
     },
@@ -264,7 +264,7 @@ impl CheckpointImage {
             let Some(state) = self.volumes.get(index).map(|entry| &entry.state) else { continue };
             if self
                 .volumes
-                .named(state.volume)
+                .named(state.stripe)
                 .is_none_or(|head| head.state.replica != state.replica)
             {
                 self.volumes.unlist(index);
@@ -298,7 +298,7 @@ impl CheckpointImage {
             if volume.frozen.is_none() {
                 self.load_nodes(disk, pool, &mut volume.map)?;
             }
-            let id = volume.state.volume;
+            let id = volume.state.stripe;
             if !self.volumes.insert(index.try_into().unwrap_or(u32::MAX), volume) {
                 self.faults
                     .push(Inconsistency::Page(format!("volume {id} is in the catalogue twice")));

@@ -73,20 +73,20 @@ impl SlotStore {
     }
 
     /// Whether [`Self::lookup`] would find a record whose physical slot may be overwritten.
-    pub(crate) fn is_known_writable(&mut self, volume: StripeId, slot: SlotNo) -> bool {
-        let key = self.key(volume, slot);
+    pub(crate) fn is_known_writable(&mut self, stripe: StripeId, slot: SlotNo) -> bool {
+        let key = self.key(stripe, slot);
         let bit = self.leaf_format(key.0).bit_of(slot);
         let is_allocated = self.cache.allocated(key).is_some_and(|allocated| *allocated & bit != 0);
         if !is_allocated || self.volumes.get(key.0).is_some_and(|head| head.copy_upto == Lsn::ZERO)
         {
             return is_allocated;
         }
-        matches!(self.lookup(volume, slot), MapLookup::Record(record) if self.is_writable(volume, &record))
+        matches!(self.lookup(stripe, slot), MapLookup::Record(record) if self.is_writable(stripe, &record))
     }
 
     /// Whether a head's record has a physical slot that no snapshot shares.
-    pub(crate) fn is_writable(&self, volume: StripeId, record: &MapRecord) -> bool {
-        record.phys.is_some() && record.birth > self.copy_upto(volume)
+    pub(crate) fn is_writable(&self, stripe: StripeId, record: &MapRecord) -> bool {
+        record.phys.is_some() && record.birth > self.copy_upto(stripe)
     }
 
     /// Returns the authentication metadata of each block in an encrypted slot. The iterator is
@@ -282,21 +282,21 @@ impl SlotStore {
 
     /// Marks the pinned leaf of `slot` dirty ahead of an [`Self::update`]. Leaves are marked fastest
     /// in address order.
-    pub(crate) fn prepare_update(&mut self, volume: StripeId, slot: SlotNo) {
-        let key = self.key(volume, slot);
+    pub(crate) fn prepare_update(&mut self, stripe: StripeId, slot: SlotNo) {
+        let key = self.key(stripe, slot);
         self.edit_leaf(key);
     }
 
     /// Pins the leaf of `slot` in memory. The leaf must be cached or nonexistent. Pins are counted.
-    pub(crate) fn pin(&mut self, volume: StripeId, slot: SlotNo) {
-        let key = self.key(volume, slot);
+    pub(crate) fn pin(&mut self, stripe: StripeId, slot: SlotNo) {
+        let key = self.key(stripe, slot);
         self.make_resident(key);
         self.cache.pin(key);
     }
 
     /// Releases one [`Self::pin`].
-    pub(crate) fn unpin(&mut self, volume: StripeId, slot: SlotNo) {
-        let key = self.key(volume, slot);
+    pub(crate) fn unpin(&mut self, stripe: StripeId, slot: SlotNo) {
+        let key = self.key(stripe, slot);
         self.cache.unpin(key);
     }
 
@@ -394,8 +394,8 @@ impl SlotStore {
     ///
     /// # Panics
     /// If the volume is not here.
-    pub(crate) fn blank_leaf(&mut self, volume: StripeId, slot: SlotNo) {
-        let key = self.key(volume, slot);
+    pub(crate) fn blank_leaf(&mut self, stripe: StripeId, slot: SlotNo) {
+        let key = self.key(stripe, slot);
         if !self.cache.contains(key) {
             self.cache.insert(key, None, false);
             self.edit_leaf(key);

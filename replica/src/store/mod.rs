@@ -308,7 +308,7 @@ impl SlotStore {
         let image = CheckpointImage::load(disk, &BufPool::new(0), OpenMode::ReadOnly)?;
         let volumes = image.volumes.iter().filter(|(_, volume)| volume.is_replica());
         let stored = |state: &VolumeState| {
-            (state.clone(), image.volumes.snapshots(state.volume, state.applied))
+            (state.clone(), image.volumes.snapshots(state.stripe, state.applied))
         };
         Ok((image.superblock.disk, volumes.map(|(_, volume)| stored(&volume.state)).collect()))
     }
@@ -415,7 +415,7 @@ impl SlotStore {
     /// Adds an empty replica. Returns `false` if it already exists or the disk has
     /// [`volume::VOLUMES_MAX`] replicas.
     pub(crate) fn add_volume(&mut self, state: VolumeState) -> bool {
-        let accepts = self.volumes.accepts(state.volume, self.has_snapshots);
+        let accepts = self.volumes.accepts(state.stripe, self.has_snapshots);
         accepts.then(|| self.volumes.add(StoredReplica::new(state))).is_some()
     }
 

@@ -45,7 +45,7 @@ impl Measurement {
     /// The volumes whose unapplied writes can change the result.
     pub(crate) fn heads(&self) -> impl Iterator<Item = StripeId> {
         self.merges.iter().flat_map(|it| &it.maps).filter_map(|(_, name)| match name {
-            MapId::Head(volume) => Some(*volume),
+            MapId::Head(stripe) => Some(*stripe),
             _ => None,
         })
     }

@@ -213,8 +213,8 @@ impl SlotStore {
             Err(why) => {
                 // The damaged leaf's slots are unknown, so they stay allocated until the disk is
                 // reformatted.
-                let volume = self.volumes.get(key.0).map(|volume| volume.state.volume);
-                tracing::warn!(?volume, "cannot reclaim part of the volume's space: {why}");
+                let stripe = self.volumes.get(key.0).map(|replica| replica.state.stripe);
+                tracing::warn!(volume = ?stripe, "cannot reclaim part of the volume's space: {why}");
                 self.free_leaf(key, &[0; PAGE_BYTES]);
             }
         }

@@ -35,8 +35,8 @@ impl SlotStore {
 
     /// Returns the LSN of a head's last revert, or of the snapshot that it was cloned from. It is
     /// above the applied LSN while a catch-up takes the head across that revert.
-    pub(crate) fn since(&self, volume: StripeId) -> Lsn {
-        self.volumes.named(volume).map_or(Lsn::ZERO, |head| head.lineage.since)
+    pub(crate) fn since(&self, stripe: StripeId) -> Lsn {
+        self.volumes.named(stripe).map_or(Lsn::ZERO, |head| head.lineage.since)
     }
 
     /// Returns the LSN of a map's parent, or zero.
@@ -52,9 +52,9 @@ impl SlotStore {
     }
 
     /// Returns the most pages that a leaf of a head can have after its next update.
-    pub(crate) fn leaf_pages_max(&self, volume: StripeId) -> u64 {
+    pub(crate) fn leaf_pages_max(&self, stripe: StripeId) -> u64 {
         let may_have_annex = |it: &StoredReplica| it.copy_upto > Lsn::ZERO || it.redirected > 0;
-        1 + u64::from(self.volumes.named(volume).is_some_and(may_have_annex))
+        1 + u64::from(self.volumes.named(stripe).is_some_and(may_have_annex))
     }
 
     /// Returns the state of a frozen map, whose `applied` is the snapshot's LSN.
@@ -131,11 +131,11 @@ impl SlotStore {
         own.flat_map(|(.., it)| it.pages()).for_each(|page| self.frozen_pages.insert(page));
         let pages = entry.map.page_count();
         let retention =
-            if map.volume == entry.state.volume { Retention::Listed } else { Retention::Origin };
+            if map.stripe == entry.state.stripe { Retention::Listed } else { Retention::Origin };
         let mut frozen =
             Box::new(Frozen::new(map.id, self.superblock.generation, pages, retention));
         let state = VolumeState {
-            volume: map.volume,
+            stripe: map.stripe,
             history: map.history,
             blocks: map.blocks,
             applied: map.lsn,
@@ -221,7 +221,7 @@ impl SlotStore {
     /// Adds a replica with the content of a prepared frozen map. Returns `false` if the replica
     /// exists or the disk is at its limit.
     pub(crate) fn add_clone(&mut self, state: VolumeState, origin: SnapshotId) -> bool {
-        let accepts = self.volumes.accepts(state.volume, true);
+        let accepts = self.volumes.accepts(state.stripe, true);
         if accepts {
             let since = state.applied;
             let head = self.fork(state, Some(origin), since);
@@ -234,9 +234,9 @@ impl SlotStore {
     ///
     /// # Panics
     /// Unless the replica is here and [`Self::can_add_map`] holds.
-    pub(crate) fn add_staging(&mut self, volume: StripeId, origin: Option<SnapshotId>) {
-        self.remove_head(MapId::Staging(volume));
-        let Some(state) = self.volume(volume).cloned() else {
+    pub(crate) fn add_staging(&mut self, stripe: StripeId, origin: Option<SnapshotId>) {
+        self.remove_head(MapId::Staging(stripe));
+        let Some(state) = self.volume(stripe).cloned() else {
             unreachable!("the caller checked that the replica exists")
         };
         let head = self.fork(state, origin, Lsn::ZERO);
@@ -248,13 +248,13 @@ impl SlotStore {
     ///
     /// # Panics
     /// Unless both heads exist.
-    pub(crate) fn switch_to_staging(&mut self, volume: StripeId, since: Lsn) {
+    pub(crate) fn switch_to_staging(&mut self, stripe: StripeId, since: Lsn) {
         let (Some(state), Some(index)) =
-            (self.volume(volume).cloned(), self.volumes.index(MapId::Staging(volume)))
+            (self.volume(stripe).cloned(), self.volumes.index(MapId::Staging(stripe)))
         else {
             unreachable!("the caller has staged a head")
         };
-        self.remove_head(MapId::Head(volume));
+        self.remove_head(MapId::Head(stripe));
         self.volumes.unregister(index);
         let Some(head) = self.volumes.get_mut(index) else {
             unreachable!("the staged head was looked up above")
@@ -271,12 +271,12 @@ impl SlotStore {
     /// Unless the replica is here and [`Self::can_add_map`] holds.
     pub(crate) fn replace_head(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         origin: Option<SnapshotId>,
         since: Lsn,
     ) {
-        self.add_staging(volume, origin);
-        self.switch_to_staging(volume, since);
+        self.add_staging(stripe, origin);
+        self.switch_to_staging(stripe, since);
     }
 
     /// Empties the head of a replica that has applied no record, and forgets what it has fetched.
@@ -284,10 +284,10 @@ impl SlotStore {
     ///
     /// # Panics
     /// During a checkpoint, or unless [`Self::can_add_head`] holds.
-    pub(crate) fn clear_head(&mut self, volume: StripeId) {
-        let Some(state) = self.volume(volume).cloned() else { return };
+    pub(crate) fn clear_head(&mut self, stripe: StripeId) {
+        let Some(state) = self.volume(stripe).cloned() else { return };
         assert!(self.checkpoint.is_none(), "a head cannot be replaced during a checkpoint");
-        self.remove_head(MapId::Head(volume));
+        self.remove_head(MapId::Head(stripe));
         self.volumes.add(StoredReplica::new(VolumeState {
             fetched: Lsn::ZERO,
             base: None,
@@ -296,20 +296,20 @@ impl SlotStore {
     }
 
     /// Performs the revert at `at` to a prepared snapshot, and remembers it.
-    pub(crate) fn revert(&mut self, volume: StripeId, id: SnapshotId, at: Lsn) {
-        self.replace_head(volume, Some(id), at);
+    pub(crate) fn revert(&mut self, stripe: StripeId, id: SnapshotId, at: Lsn) {
+        self.replace_head(stripe, Some(id), at);
         let snapshot = self.volumes.named(MapId::Frozen(id));
         let revert =
             snapshot.map(|it| Revert { at, to: it.state.applied, since: it.lineage.since });
-        if let Some((state, revert)) = self.volume_mut(volume).zip(revert) {
+        if let Some((state, revert)) = self.volume_mut(stripe).zip(revert) {
             state.add_revert(revert);
         }
     }
 
     /// Records that a catch-up takes a head, which has every change up to `base`, across the revert
     /// at `since`.
-    pub(crate) fn cross_revert(&mut self, volume: StripeId, base: Lsn, since: Lsn) {
-        let Some(index) = self.volumes.index(volume) else { return };
+    pub(crate) fn cross_revert(&mut self, stripe: StripeId, base: Lsn, since: Lsn) {
+        let Some(index) = self.volumes.index(stripe) else { return };
         self.enable_snapshots();
         self.volumes.dirty.insert(index);
         if let Some(head) = self.volumes.get_mut(index) {
@@ -326,30 +326,30 @@ impl SlotStore {
         }
     }
 
-    fn listed_index(&self, volume: StripeId, id: SnapshotId) -> Option<u32> {
+    fn listed_index(&self, stripe: StripeId, id: SnapshotId) -> Option<u32> {
         let index = self.volumes.index(MapId::Frozen(id))?;
-        self.volumes.is_listed(index, volume).then_some(index)
+        self.volumes.is_listed(index, stripe).then_some(index)
     }
 
     /// Whether `id` is a snapshot of the replica of `volume`.
-    pub(crate) fn is_listed(&self, volume: StripeId, id: SnapshotId) -> bool {
-        self.listed_index(volume, id).is_some()
+    pub(crate) fn is_listed(&self, stripe: StripeId, id: SnapshotId) -> bool {
+        self.listed_index(stripe, id).is_some()
     }
 
     /// Deletes a snapshot of `volume`, if it has it. The collector frees its space.
-    pub(crate) fn delete_snapshot(&mut self, volume: StripeId, id: SnapshotId) {
-        if let Some(index) = self.listed_index(volume, id) {
+    pub(crate) fn delete_snapshot(&mut self, stripe: StripeId, id: SnapshotId) {
+        if let Some(index) = self.listed_index(stripe, id) {
             self.retain(index, Retention::Hidden);
         }
     }
 
     /// Makes a frozen map that is already on this disk a snapshot of the replica of its volume.
     pub(crate) fn adopt_snapshot(&mut self, map: &FrozenMap) {
-        let Some(replica) = self.volume(map.volume).map(|state| state.replica) else { return };
+        let Some(replica) = self.volume(map.stripe).map(|state| state.replica) else { return };
         let index = self
             .volumes
             .index(MapId::Frozen(map.id))
-            .filter(|index| !self.volumes.is_listed(*index, map.volume));
+            .filter(|index| !self.volumes.is_listed(*index, map.stripe));
         let Some((index, entry)) =
             index.and_then(|index| Some((index, self.volumes.get_mut(index)?)))
         else {
@@ -361,9 +361,9 @@ impl SlotStore {
     }
 
     /// Whether a deleted snapshot of `volume` still holds space, and its label begins with `prefix`.
-    pub(crate) fn has_uncollected(&self, volume: StripeId, prefix: &[u8]) -> bool {
+    pub(crate) fn has_uncollected(&self, stripe: StripeId, prefix: &[u8]) -> bool {
         let mut unlisted = self.collector.unlisted().filter_map(|index| self.volumes.get(index));
-        unlisted.any(|it| it.state.volume == volume && it.state.replica_label.starts_with(prefix))
+        unlisted.any(|it| it.state.stripe == stripe && it.state.replica_label.starts_with(prefix))
     }
 
     /// Lists the frozen maps that are kept only as the origin of clones.
@@ -376,15 +376,15 @@ impl SlotStore {
     }
 
     /// Turns a deleted snapshot that a catch-up has fetched into an origin, for clones that follow.
-    pub(crate) fn keep_as_origin(&mut self, volume: StripeId, id: SnapshotId) {
-        if let Some(index) = self.listed_index(volume, id) {
+    pub(crate) fn keep_as_origin(&mut self, stripe: StripeId, id: SnapshotId) {
+        if let Some(index) = self.listed_index(stripe, id) {
             self.retain(index, Retention::Origin);
         }
     }
 
     /// Turns the hidden fork points above a replica that is being removed into origins. If the
     /// replica has moved, the last clone to follow it needs them to find the shared data there.
-    pub(super) fn keep_fork_points(&mut self, volume: StripeId) {
+    pub(super) fn keep_fork_points(&mut self, stripe: StripeId) {
         let maps = &self.volumes;
         let is_hidden_fork = |index: &u32| {
             maps.is_named(*index)
@@ -392,7 +392,7 @@ impl SlotStore {
                     .frozen(*index)
                     .is_some_and(|it| it.retention == Retention::Hidden && it.is_kept())
         };
-        let ancestors = maps.index(volume).into_iter().flat_map(|head| maps.ancestors(head));
+        let ancestors = maps.index(stripe).into_iter().flat_map(|head| maps.ancestors(head));
         let found: Vec<u32> = ancestors.filter(is_hidden_fork).collect();
         found.into_iter().for_each(|index| self.retain(index, Retention::Origin));
     }
@@ -418,8 +418,8 @@ impl SlotStore {
 
     /// Unlists the snapshots of a replica that is being removed. Their pages need not be written,
     /// because opening the disk does the same. The maps of a damaged replica are never reused.
-    pub(super) fn unlist_all(&mut self, volume: StripeId, damaged: bool) {
-        let mut maps: Vec<u32> = self.volumes.frozen_of(volume, ALL_LSNS).collect();
+    pub(super) fn unlist_all(&mut self, stripe: StripeId, damaged: bool) {
+        let mut maps: Vec<u32> = self.volumes.frozen_of(stripe, ALL_LSNS).collect();
         for index in &maps {
             if self.volumes.unlist(*index) {
                 self.collector.set_listed(*index, false);
@@ -428,7 +428,7 @@ impl SlotStore {
         if damaged {
             maps.extend(
                 self.volumes
-                    .index(volume)
+                    .index(stripe)
                     .into_iter()
                     .flat_map(|head| self.volumes.ancestors(head)),
             );
@@ -440,25 +440,25 @@ impl SlotStore {
     }
 
     /// Lists a replica's snapshots up to an LSN, oldest first.
-    pub(crate) fn snapshots(&self, volume: StripeId, upto: Lsn) -> Vec<SnapshotReport> {
-        self.volumes.snapshots(volume, upto)
+    pub(crate) fn snapshots(&self, stripe: StripeId, upto: Lsn) -> Vec<SnapshotReport> {
+        self.volumes.snapshots(stripe, upto)
     }
 
     /// Returns the oldest snapshot above `lsn` that the head descends from, with its LSN.
-    pub(crate) fn snapshot_after(&self, volume: StripeId, lsn: Lsn) -> Option<(SnapshotId, Lsn)> {
+    pub(crate) fn snapshot_after(&self, stripe: StripeId, lsn: Lsn) -> Option<(SnapshotId, Lsn)> {
         let lsn_of = |index: u32| self.volumes.frozen_at(Some(index)).0;
         let newer = self
             .volumes
-            .ancestors(self.volumes.index(volume)?)
+            .ancestors(self.volumes.index(stripe)?)
             .take_while(|index| lsn_of(*index) > lsn);
-        let oldest = newer.filter(|index| self.volumes.is_listed(*index, volume)).last()?;
+        let oldest = newer.filter(|index| self.volumes.is_listed(*index, stripe)).last()?;
         Some((self.volumes.frozen(oldest)?.id, lsn_of(oldest)))
     }
 
     /// Returns the newest usable frozen map of a volume and history in a range of LSNs.
     pub(crate) fn newest_frozen(
         &self,
-        volume: StripeId,
+        stripe: StripeId,
         history: HistoryId,
         lsns: RangeInclusive<Lsn>,
     ) -> Option<SnapshotId> {
@@ -466,25 +466,25 @@ impl SlotStore {
             self.volumes.is_named(*index)
                 && self.volumes.get(*index).is_some_and(|it| it.state.history == history)
         };
-        Some(self.volumes.frozen(self.volumes.frozen_of(volume, lsns).rfind(fits)?)?.id)
+        Some(self.volumes.frozen(self.volumes.frozen_of(stripe, lsns).rfind(fits)?)?.id)
     }
 
     /// Describes a replica's snapshots and fork points as of `applied` for a catch-up.
-    pub(crate) fn source_maps(&self, volume: StripeId, applied: Lsn) -> SourceMaps {
+    pub(crate) fn source_maps(&self, stripe: StripeId, applied: Lsn) -> SourceMaps {
         let volumes = &self.volumes;
-        let Some(head) = volumes.index(volume) else { return SourceMaps::default() };
+        let Some(head) = volumes.index(stripe) else { return SourceMaps::default() };
         let key = |index: u32| (volumes.frozen_at(Some(index)).0, index);
         let is_usable = |index: &u32| {
             volumes.is_named(*index)
                 && key(*index).0 <= applied
-                && (volumes.is_listed(*index, volume) || volumes.is_fork_point(*index))
+                && (volumes.is_listed(*index, stripe) || volumes.is_fork_point(*index))
         };
         let parent = |index: u32| volumes.ancestors(index).find(is_usable);
         // A parent has a lower LSN than its children, so this order puts it first.
         let mut positions = BTreeMap::new();
         let listed = volumes
-            .frozen_of(volume, Lsn::ZERO..=applied)
-            .filter(|index| volumes.is_listed(*index, volume));
+            .frozen_of(stripe, Lsn::ZERO..=applied)
+            .filter(|index| volumes.is_listed(*index, stripe));
         for newest in listed.chain(parent(head)) {
             let mut next = Some(newest);
             while let Some(index) = next.filter(|index| positions.insert(key(*index), 0).is_none())
@@ -498,41 +498,41 @@ impl SlotStore {
             let (entry, id) = (volumes.get(*index)?, volumes.frozen(*index)?.id);
             Some(FrozenMap {
                 id,
-                volume: entry.state.volume,
+                stripe: entry.state.stripe,
                 history: entry.state.history,
                 lsn: *lsn,
                 since: entry.lineage.since,
                 blocks: entry.state.blocks,
                 parent: parent(*index).and_then(position),
                 label: volumes
-                    .is_listed(*index, volume)
+                    .is_listed(*index, stripe)
                     .then(|| entry.state.replica_label.to_vec()),
             })
         };
         SourceMaps {
             // A head that is crossing a revert serves no slots, and its LSN would be out of range.
-            since: self.since(volume).min(applied),
+            since: self.since(stripe).min(applied),
             parent: parent(head).and_then(position),
             frozen: positions.keys().filter_map(describe).collect(),
-            reverts: self.volume(volume).map(|it| it.reverts.clone()).unwrap_or_default(),
+            reverts: self.volume(stripe).map(|it| it.reverts.clone()).unwrap_or_default(),
         }
     }
 }
 
 impl super::forest::Volumes {
-    fn is_listed(&self, index: u32, volume: StripeId) -> bool {
+    fn is_listed(&self, index: u32, stripe: StripeId) -> bool {
         self.frozen(index).is_some_and(|frozen| frozen.retention == Retention::Listed)
-            && self.get(index).is_some_and(|entry| entry.state.volume == volume)
+            && self.get(index).is_some_and(|entry| entry.state.stripe == stripe)
     }
 
     /// Unlists a snapshot whose replica is gone. Returns whether it was listed.
     pub(super) fn unlist(&mut self, index: u32) -> bool {
-        let Some(volume) = self.get(index).map(|entry| entry.state.volume) else { return false };
+        let Some(stripe) = self.get(index).map(|entry| entry.state.stripe) else { return false };
         let Some(frozen) = self.frozen(index).filter(|it| it.retention == Retention::Listed) else {
             return false;
         };
         let is_clone =
-            |child: &u32| self.get(*child).is_some_and(|child| child.state.volume != volume);
+            |child: &u32| self.get(*child).is_some_and(|child| child.state.stripe != stripe);
         let retention = if frozen.children.iter().any(is_clone) {
             Retention::Origin
         } else {
@@ -542,13 +542,13 @@ impl super::forest::Volumes {
     }
 
     /// Lists a replica's snapshots up to an LSN, oldest first.
-    pub(super) fn snapshots(&self, volume: StripeId, upto: Lsn) -> Vec<SnapshotReport> {
-        let is_listed = |index: &u32| self.is_listed(*index, volume);
+    pub(super) fn snapshots(&self, stripe: StripeId, upto: Lsn) -> Vec<SnapshotReport> {
+        let is_listed = |index: &u32| self.is_listed(*index, stripe);
         let report = |index: u32| {
             let state = &self.get(index)?.state;
             let own = self
                 .ancestors(index)
-                .take_while(|it| self.get(*it).is_some_and(|it| it.state.volume == volume));
+                .take_while(|it| self.get(*it).is_some_and(|it| it.state.stripe == stripe));
             let parent = own.into_iter().find(is_listed).and_then(|parent| self.frozen(parent));
             Some(SnapshotReport {
                 id: self.frozen(index)?.id,
@@ -560,6 +560,6 @@ impl super::forest::Volumes {
                 applied: true,
             })
         };
-        self.frozen_of(volume, Lsn::ZERO..=upto).filter(is_listed).filter_map(report).collect()
+        self.frozen_of(stripe, Lsn::ZERO..=upto).filter(is_listed).filter_map(report).collect()
     }
 }

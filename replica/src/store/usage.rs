@@ -20,19 +20,19 @@ impl Volumes {
     }
 
     fn volume_of(&self, index: u32) -> Option<StripeId> {
-        Some(self.get(index)?.state.volume)
+        Some(self.get(index)?.state.stripe)
     }
 
     /// Sums the blocks that a volume's frozen maps own.
-    fn frozen_blocks(&self, volume: StripeId) -> Option<i64> {
-        self.frozen_of(volume, ALL_LSNS).map(|it| Some(self.counts(it)?.owned)).sum()
+    fn frozen_blocks(&self, stripe: StripeId) -> Option<i64> {
+        self.frozen_of(stripe, ALL_LSNS).map(|it| Some(self.counts(it)?.owned)).sum()
     }
 
     /// Iterates over a clone's ancestors up to the first one whose volume is on this disk.
-    fn absent_origins(&self, volume: StripeId) -> impl Iterator<Item = u32> {
-        let ancestors = self.index(volume).into_iter().flat_map(move |head| self.ancestors(head));
+    fn absent_origins(&self, stripe: StripeId) -> impl Iterator<Item = u32> {
+        let ancestors = self.index(stripe).into_iter().flat_map(move |head| self.ancestors(head));
         ancestors
-            .filter(move |it| self.volume_of(*it) != Some(volume))
+            .filter(move |it| self.volume_of(*it) != Some(stripe))
             .take_while(move |it| self.volume_of(*it).is_some_and(|id| self.index(id).is_none()))
     }
 
@@ -75,24 +75,24 @@ impl SlotStore {
         let maps = &self.volumes;
         let sharers = LazyCell::new(|| {
             let mut sharers: IdMap<u32, i64> = IdMap::default();
-            let origins = self.volumes().flat_map(|it| maps.absent_origins(it.volume));
+            let origins = self.volumes().flat_map(|it| maps.absent_origins(it.stripe));
             origins.for_each(|index| *sharers.entry(index).or_default() += 1);
             sharers
         });
-        let used = |volume: &StripeId| {
+        let used = |stripe: &StripeId| {
             let mut blocks =
-                maps.counts(maps.index(*volume)?)?.owned + maps.frozen_blocks(*volume)?;
-            for index in maps.absent_origins(*volume) {
+                maps.counts(maps.index(*stripe)?)?.owned + maps.frozen_blocks(*stripe)?;
+            for index in maps.absent_origins(*stripe) {
                 blocks += maps.counts(index)?.owned / *sharers.get(&index)?;
             }
-            Some((self.volume(*volume)?.replica, unsigned(blocks)))
+            Some((self.volume(*stripe)?.replica, unsigned(blocks)))
         };
         volumes.iter().filter_map(used).collect()
     }
 
     /// Returns a lower bound on the slots that a replica shares with no snapshot.
-    pub(crate) fn writable_slots(&self, volume: StripeId) -> u64 {
-        let Some(head) = self.volumes.named(volume) else { return 0 };
+    pub(crate) fn writable_slots(&self, stripe: StripeId) -> u64 {
+        let Some(head) = self.volumes.named(stripe) else { return 0 };
         let owned = head.counts.known().map_or(0, |it| unsigned(it.owned));
         owned.saturating_sub(head.redirected) / SLOT_BLOCKS as u64
     }
@@ -103,10 +103,10 @@ impl SlotStore {
     }
 
     /// Returns the blocks that only a replica's snapshots name. With clones, this is an estimate.
-    pub(crate) fn snapshot_blocks(&self, volume: StripeId) -> Option<u64> {
+    pub(crate) fn snapshot_blocks(&self, stripe: StripeId) -> Option<u64> {
         let maps = &self.volumes;
-        let (mut child, mut live) = (maps.index(volume)?, 0);
-        let is_own = |index: &u32| maps.volume_of(*index) == Some(volume);
+        let (mut child, mut live) = (maps.index(stripe)?, 0);
+        let is_own = |index: &u32| maps.volume_of(*index) == Some(stripe);
         for index in maps.ancestors(child).take_while(is_own) {
             let users = maps.children(index).iter().filter(|it| **it == child || !is_own(it));
             let dropped = users.filter_map(|it| Some(maps.counts(*it)?.dropped)).min()?;
@@ -115,21 +115,21 @@ impl SlotStore {
         }
         // Each redirected block of the head supersedes a block in a shared slot, which only
         // snapshots still read.
-        let head = maps.named(volume).filter(|it| it.lineage.parent.is_some());
+        let head = maps.named(stripe).filter(|it| it.lineage.parent.is_some());
         let replaced = head.filter(|_| maps.parent(child).is_none()).map_or(0, |it| it.redirected);
-        Some(unsigned(maps.frozen_blocks(volume)? - live.max(0)) + replaced)
+        Some(unsigned(maps.frozen_blocks(stripe)? - live.max(0)) + replaced)
     }
 
     /// Splits the blocks that a new copy of a replica needs into its own, and a *layer* for each fork
     /// point. Returns `None` if the replica has no layers.
-    pub(crate) fn layers(&self, volume: StripeId) -> Option<(u64, Vec<(SnapshotId, u64)>)> {
+    pub(crate) fn layers(&self, stripe: StripeId) -> Option<(u64, Vec<(SnapshotId, u64)>)> {
         let maps = &self.volumes;
-        let head = maps.index(volume)?;
-        let is_foreign = |index: &u32| maps.volume_of(*index) != Some(volume);
+        let head = maps.index(stripe)?;
+        let is_foreign = |index: &u32| maps.volume_of(*index) != Some(stripe);
         let foreign: Vec<u32> = maps.ancestors(head).filter(is_foreign).collect();
-        let oldest_first = foreign.into_iter().rev().chain(maps.frozen_of(volume, ALL_LSNS));
+        let oldest_first = foreign.into_iter().rev().chain(maps.frozen_of(stripe, ALL_LSNS));
         let (mut own, mut layers) =
-            (maps.counts(head)?.owned + maps.frozen_blocks(volume)?, Vec::new());
+            (maps.counts(head)?.owned + maps.frozen_blocks(stripe)?, Vec::new());
         for fork in oldest_first.filter(|it| maps.is_fork_point(*it)) {
             let blocks = maps.layer_blocks(fork)?;
             if is_foreign(&fork) {

@@ -95,7 +95,7 @@ pub(crate) enum Torn {
 /// A replica, as of its applied LSN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct VolumeState {
-    pub(crate) volume: StripeId,
+    pub(crate) stripe: StripeId,
     /// The id of this replica.
     pub(crate) replica: ReplicaId,
     /// The volume's history.
@@ -189,8 +189,8 @@ pub(super) struct StoredReplica {
 
 impl StoredReplica {
     pub(super) fn new(state: VolumeState) -> Self {
-        let map = PageTree::new(TreeKind::Map, state.volume.to_bytes());
-        let lineage = Lineage::root(state.volume);
+        let map = PageTree::new(TreeKind::Map, state.stripe.to_bytes());
+        let lineage = Lineage::root(state.stripe);
         Self {
             state,
             map,
@@ -209,8 +209,8 @@ impl StoredReplica {
     pub(super) fn name(&self) -> MapId {
         match &self.frozen {
             Some(frozen) => MapId::Frozen(frozen.id),
-            None if self.staging => MapId::Staging(self.state.volume),
-            None => MapId::Head(self.state.volume),
+            None if self.staging => MapId::Staging(self.state.stripe),
+            None => MapId::Head(self.state.stripe),
         }
     }
 
@@ -243,7 +243,7 @@ impl StoredReplica {
             flags |= FLAG_ENCRYPTED;
         }
         let mut spans_max = EPOCH_SPANS_MAX;
-        if self.lineage != Lineage::root(state.volume) {
+        if self.lineage != Lineage::root(state.stripe) {
             flags |= FLAG_LINEAGE;
             spans_max -= LINEAGE_SPANS;
             let Lineage { family, parent, since } = self.lineage;
@@ -293,7 +293,7 @@ impl StoredReplica {
 
     /// Decodes a volume page whose header has been validated. The map's nodes are not loaded yet.
     pub(super) fn decode(page: &[u8]) -> Result<Self, BadPage> {
-        let volume = StripeId::from_bytes(bytes_at(page, 16));
+        let stripe = StripeId::from_bytes(bytes_at(page, 16));
         let flags = u32_at(page, 112);
         let height = u32_at(page, 116) as usize;
         let spans = u32_at(page, 140) as usize;
@@ -319,7 +319,7 @@ impl StoredReplica {
                 .chunks_exact(8)
                 .any(|number| u64_at(number, 0) >= COUNTER_MAX)
         {
-            return Err(BadPage::OutOfRange(volume));
+            return Err(BadPage::OutOfRange(stripe));
         }
         let epochs = page[SPANS_AT..]
             .chunks_exact(SPAN_BYTES)
@@ -335,7 +335,7 @@ impl StoredReplica {
         };
         let root = PageRef::decode(&page[120..140]);
         let lineage = match flags & FLAG_LINEAGE {
-            0 => Lineage::root(volume),
+            0 => Lineage::root(stripe),
             _ => Lineage {
                 family: StripeId::from_bytes(bytes_at(page, LINEAGE_AT)),
                 since: Lsn::new(u64_at(page, LINEAGE_AT + 16)),
@@ -351,7 +351,7 @@ impl StoredReplica {
         });
         Ok(Self {
             state: VolumeState {
-                volume,
+                stripe,
                 replica: ReplicaId::from_bytes(bytes_at(page, 48)),
                 history: HistoryId::from_bytes(bytes_at(page, 64)),
                 blocks: u64_at(page, 80),

@@ -36,7 +36,7 @@ impl RealDiskStore {
         let format = FormatOptions { segment_bytes, segments: 16, capacity_bytes: None };
         let (mut rig, _) = Self::open(tempfile::tempdir().unwrap(), Some(format), options);
         let replica = ReplicaId::random();
-        let new = NewVolume { volume: VOLUME, replica, history: HISTORY, blocks, encrypted: false };
+        let new = NewVolume { stripe: VOLUME, replica, history: HISTORY, blocks, encrypted: false };
         rig.disk_store.create_volume(Tag(0), &new);
         rig.until(pick!(Event::VolumeChanged { .. } => ()));
         rig.fence(1);

@@ -31,17 +31,17 @@ pub fn fills(segments: &[Buf]) -> Vec<u8> {
 }
 
 /// Returns a fence from node 1.
-pub fn fence(volume: StripeId, epoch: u64) -> Fence {
+pub fn fence(stripe: StripeId, epoch: u64) -> Fence {
     let (epoch, node) = (Epoch::new(epoch), NodeId::from_u128(1));
-    Fence { volume, history: HISTORY, epoch, node, encrypted: false }
+    Fence { stripe, history: HISTORY, epoch, node, encrypted: false }
 }
 
 /// Returns an append that follows the record with the LSN and epoch `prev`, and commits that record.
-pub fn append(volume: StripeId, epoch: u64, prev: (u64, u64), ops: Vec<RecordOp>) -> Append {
+pub fn append(stripe: StripeId, epoch: u64, prev: (u64, u64), ops: Vec<RecordOp>) -> Append {
     let epoch = Epoch::new(epoch);
     let record = |(lsn, op)| Record { lsn: Lsn::new(lsn), epoch, op };
     Append {
-        volume,
+        stripe,
         history: HISTORY,
         epoch,
         generation: Generation::new(1),

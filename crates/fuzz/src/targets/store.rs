@@ -163,13 +163,13 @@ fn open(base: &BaseImage, image: Image, forged: bool, labels: &mut Labels) {
     };
     let suspect = if report.suspect { "suspect" } else { "sound" };
     labels.see(format_args!("opened: {suspect}"));
-    for (volume, size) in VOLUMES {
-        read(base, &mut rig, volume, size, forged, labels);
+    for (stripe, size) in VOLUMES {
+        read(base, &mut rig, stripe, size, forged, labels);
     }
     if !forged {
         rig.drain();
-        for (volume, size) in VOLUMES {
-            read(base, &mut rig, volume, size, forged, labels);
+        for (stripe, size) in VOLUMES {
+            read(base, &mut rig, stripe, size, forged, labels);
         }
     }
 }
@@ -178,14 +178,14 @@ fn open(base: &BaseImage, image: Image, forged: bool, labels: &mut Labels) {
 fn read(
     base: &BaseImage,
     rig: &mut FuzzedStore,
-    volume: StripeId,
+    stripe: StripeId,
     size: u64,
     forged: bool,
     labels: &mut Labels,
 ) {
     for start in (0..size).step_by(READ_BLOCKS as usize) {
         let range = BlockRange::new(BlockNo::new(start), READ_BLOCKS.min(size - start));
-        let Some(result) = rig.read(volume, EPOCH, base.committed, range) else {
+        let Some(result) = rig.read(stripe, EPOCH, base.committed, range) else {
             assert!(forged, "a read never completed");
             continue;
         };
@@ -195,9 +195,9 @@ fn read(
                 if forged {
                     continue;
                 }
-                let wanted = (start..).map(|block| base.fill(volume, block));
+                let wanted = (start..).map(|block| base.fill(stripe, block));
                 for (at, (found, wanted)) in fills.into_iter().zip(wanted).enumerate() {
-                    assert_eq!(found, wanted, "block {} of {volume}", start + at as u64);
+                    assert_eq!(found, wanted, "block {} of {stripe}", start + at as u64);
                 }
             }
             Err(ReadError::Refused(refusal)) => {

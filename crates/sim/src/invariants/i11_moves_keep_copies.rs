@@ -4,20 +4,20 @@ use super::{Invariant::I11MovesKeepCopies, Violation, ensure};
 use holdfast_types::StripeId;
 
 /// Checks a proposal that removes a healthy member and leaves `left` members.
-pub fn check_left(volume: StripeId, left: usize, wanted: usize) -> Result<(), Violation> {
+pub fn check_left(stripe: StripeId, left: usize, wanted: usize) -> Result<(), Violation> {
     ensure(I11MovesKeepCopies, left >= wanted, || {
-        format!("{volume}: removing a healthy member leaves {left} of {wanted} desired replicas")
+        format!("{stripe}: removing a healthy member leaves {left} of {wanted} desired replicas")
     })
 }
 
 /// Checks that the members of a proposed set are on distinct nodes. Losing a node must cost at most
 /// one vote.
 pub fn check_distinct_nodes(
-    volume: StripeId,
+    stripe: StripeId,
     members: usize,
     nodes: usize,
 ) -> Result<(), Violation> {
     ensure(I11MovesKeepCopies, nodes >= members, || {
-        format!("{volume}: {members} members would vote on only {nodes} nodes")
+        format!("{stripe}: {members} members would vote on only {nodes} nodes")
     })
 }

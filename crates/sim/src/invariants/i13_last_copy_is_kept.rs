@@ -9,7 +9,7 @@ use holdfast_types::{ReplicaId, StripeId};
 /// Checks that deleting the intact replica whose log ends at `end` loses no committed record.
 /// `others` are the ends of the logs of the volume's other intact replicas.
 pub fn check_deleted(
-    (volume, replica): (StripeId, ReplicaId),
+    (stripe, replica): (StripeId, ReplicaId),
     reference_log: &ReferenceLog,
     end: RecordId,
     others: &[RecordId],
@@ -18,6 +18,6 @@ pub fn check_deleted(
     let left =
         others.iter().map(|end| reference_log.committed_in(*end).lsn).max().unwrap_or_default();
     ensure(I13LastCopyIsKept, left >= held, || {
-        format!("{volume}: {replica} is deleted with commits up to LSN {held}; others have {left}")
+        format!("{stripe}: {replica} is deleted with commits up to LSN {held}; others have {left}")
     })
 }

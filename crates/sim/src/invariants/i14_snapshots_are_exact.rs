@@ -21,7 +21,7 @@ pub fn check_listed(
     replica: &VolumeReport,
     listed: &[SnapshotReport],
 ) -> Result<(), Violation> {
-    let (volume, applied) = (replica.volume, replica.applied_lsn);
+    let (stripe, applied) = (replica.stripe, replica.applied_lsn);
     for report in listed {
         let model = log.snapshot(report.id);
         let is_right = model.is_some_and(|model| {
@@ -33,7 +33,7 @@ pub fn check_listed(
             let model = model.map(|it| (it.lsn, it.image.blocks.len(), it.deleted));
             let SnapshotReport { id, lsn, blocks, .. } = report;
             format!(
-                "{volume} on node {node} has applied LSN {applied} and lists {id} at LSN {lsn} with \
+                "{stripe} on node {node} has applied LSN {applied} and lists {id} at LSN {lsn} with \
                  {blocks} blocks; its committed LSN, size and deletion are {model:?}"
             )
         })?;
@@ -42,7 +42,7 @@ pub fn check_listed(
         ensure(I14SnapshotsAreExact, listed.iter().any(|report| report.id == id), || {
             let lsn = model.lsn;
             format!(
-                "{volume} on node {node} has applied LSN {applied}, and lacks {id} of LSN {lsn}"
+                "{stripe} on node {node} has applied LSN {applied}, and lacks {id} of LSN {lsn}"
             )
         })?;
     }

@@ -9,7 +9,7 @@ use holdfast_types::{Epoch, StripeId};
 /// Checks an engine's commit up to `end`. `commit_epoch` is the highest epoch that has committed a
 /// record.
 pub fn check_commit(
-    volume: StripeId,
+    stripe: StripeId,
     reference_log: &ReferenceLog,
     commit_epoch: Epoch,
     end: RecordId,
@@ -17,7 +17,7 @@ pub fn check_commit(
     let before = end.epoch >= commit_epoch || reference_log.holds(reference_log.committed(), end);
     ensure(I1OneWriter, before, || {
         format!(
-            "{volume}: the engine of epoch {} commits LSN {}, after epoch {commit_epoch} has committed {:?}",
+            "{stripe}: the engine of epoch {} commits LSN {}, after epoch {commit_epoch} has committed {:?}",
             end.epoch,
             end.lsn,
             reference_log.committed()
@@ -27,12 +27,12 @@ pub fn check_commit(
 
 /// Checks that an epoch is granted to only one node.
 pub fn check_granted(
-    volume: StripeId,
+    stripe: StripeId,
     epoch: Epoch,
     before: Option<usize>,
     node: usize,
 ) -> Result<(), Violation> {
     ensure(I1OneWriter, before.is_none_or(|before| before == node), || {
-        format!("{volume}: engines of epoch {epoch} on nodes {before:?} and {node}")
+        format!("{stripe}: engines of epoch {epoch} on nodes {before:?} and {node}")
     })
 }

@@ -33,7 +33,7 @@ pub fn check_counts(before: &Counts, now: &Counts) -> Result<(), Violation> {
 /// Checks that an engine reports nothing about its members from which a node derives a condition.
 pub fn check_members(engine: &EngineCore) -> Result<(), Violation> {
     match engine.status().find(|it| it.slow || it.link != LinkState::Streaming) {
-        Some(member) => Err(unexplained(&format!("{} reports {member:?}", engine.volume()))),
+        Some(member) => Err(unexplained(&format!("{} reports {member:?}", engine.stripe()))),
         None => Ok(()),
     }
 }

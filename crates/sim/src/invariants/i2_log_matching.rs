@@ -8,8 +8,8 @@ use holdfast_replica::VolumeReport;
 use holdfast_types::{Epoch, EpochSpan, Lsn, StripeId};
 
 /// Reports a record that was resent with different content or a different predecessor.
-pub fn check_sent(volume: StripeId, sent: Result<(), Anomaly>) -> Result<(), Violation> {
-    sent.map_err(|what| Violation { invariant: I2LogMatching, what: format!("{volume}: {what}") })
+pub fn check_sent(stripe: StripeId, sent: Result<(), Anomaly>) -> Result<(), Violation> {
+    sent.map_err(|what| Violation { invariant: I2LogMatching, what: format!("{stripe}: {what}") })
 }
 
 /// The epoch of record `lsn` by an epoch history; zero before the first.
@@ -25,7 +25,7 @@ pub fn check_log(
     report: &VolumeReport,
 ) -> Result<(), Violation> {
     let end = RecordId { lsn: report.last_lsn, epoch: epoch_at(&report.epochs, report.last_lsn) };
-    let describe = || format!("{} on node {node}", report.volume);
+    let describe = || format!("{} on node {node}", report.stripe);
     ensure(I2LogMatching, reference_log.knows(end), || {
         format!("{}: its log ends with {end:?}, which no engine has sent", describe())
     })?;

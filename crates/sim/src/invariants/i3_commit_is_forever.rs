@@ -36,23 +36,23 @@ pub fn check_log(volume: &VolumeModel, promise: &Promise) -> Result<(), Violatio
 
 /// Checks that a commit up to `end` is consistent with all earlier commits.
 pub fn check_commit(
-    volume: StripeId,
+    stripe: StripeId,
     reference_log: &ReferenceLog,
     end: RecordId,
 ) -> Result<(), Violation> {
     let committed = reference_log.committed();
     let holds = reference_log.holds(end, committed) || reference_log.holds(committed, end);
     ensure(I3CommitIsForever, reference_log.knows(end) && holds, || {
-        format!("{volume}: a log is committed up to {end:?} without the committed {committed:?}")
+        format!("{stripe}: a log is committed up to {end:?} without the committed {committed:?}")
     })
 }
 
 /// Checks that the engine of the latest epoch finds no second history, which would need an operator.
 pub fn check_stop(
-    volume: StripeId,
+    stripe: StripeId,
     is_current: bool,
     reason: &StopReason,
 ) -> Result<(), Violation> {
     let has_diverged = is_current && matches!(reason, StopReason::Diverged { .. });
-    ensure(I3CommitIsForever, !has_diverged, || format!("{volume}: {reason}"))
+    ensure(I3CommitIsForever, !has_diverged, || format!("{stripe}: {reason}"))
 }

@@ -8,7 +8,7 @@ use holdfast_types::{Epoch, StripeId};
 /// Checks a write that the engine of `epoch` is about to acknowledge. `holders` are those of the
 /// current `members` that have reported its records as durable.
 pub fn check_acked<R: std::fmt::Debug>(
-    volume: StripeId,
+    stripe: StripeId,
     reference_log: &ReferenceLog,
     (id, epoch): (WriteId, Epoch),
     holders: &[R],
@@ -18,11 +18,11 @@ pub fn check_acked<R: std::fmt::Debug>(
     let committed =
         record.is_some_and(|record| reference_log.holds(reference_log.committed(), record));
     ensure(I4AckedMeansCommitted, committed, || {
-        format!("{volume}: write {} ({record:?}) is acknowledged, and not committed", id.0)
+        format!("{stripe}: write {} ({record:?}) is acknowledged, and not committed", id.0)
     })?;
     ensure(I4AckedMeansCommitted, 2 * holders.len() > members.len(), || {
         format!(
-            "{volume}: write {} ({record:?}) is acknowledged; of replicas {members:?} only {holders:?} hold it",
+            "{stripe}: write {} ({record:?}) is acknowledged; of replicas {members:?} only {holders:?} hold it",
             id.0
         )
     })
@@ -31,14 +31,14 @@ pub fn check_acked<R: std::fmt::Debug>(
 /// Checks that a write is acknowledged with at least `minimum` durable copies. A majority does not
 /// imply that, because the replica set can become smaller than the minimum.
 pub fn check_copies<R: std::fmt::Debug>(
-    volume: StripeId,
+    stripe: StripeId,
     id: WriteId,
     holders: &[R],
     minimum: u8,
 ) -> Result<(), Violation> {
     ensure(I4AckedMeansCommitted, holders.len() >= usize::from(minimum), || {
         format!(
-            "{volume}: write {} is acknowledged; the minimum is {minimum}, but only {holders:?} hold it",
+            "{stripe}: write {} is acknowledged; the minimum is {minimum}, but only {holders:?} hold it",
             id.0
         )
     })
@@ -46,13 +46,13 @@ pub fn check_copies<R: std::fmt::Debug>(
 
 /// Checks that a disk's durable log, which ends at `found`, contains an acknowledged record.
 pub fn check_on_disk(
-    volume: StripeId,
+    stripe: StripeId,
     node: usize,
     reference_log: &ReferenceLog,
     record: RecordId,
     found: RecordId,
 ) -> Result<(), Violation> {
     ensure(I4AckedMeansCommitted, reference_log.holds(found, record), || {
-        format!("{volume}: node {node} acknowledged {record:?}, but its disk holds {found:?}")
+        format!("{stripe}: node {node} acknowledged {record:?}, but its disk holds {found:?}")
     })
 }

@@ -23,7 +23,7 @@ pub fn check_formatted(holds: bool, what: impl FnOnce() -> String) -> Result<(),
 /// volume whose deletion was acknowledged does.
 pub fn check_volumes(model: &Model, found: &[VolumeReport]) -> Result<(), Violation> {
     for volume in model.volumes.values() {
-        let report = found.iter().find(|report| report.volume == volume.id);
+        let report = found.iter().find(|report| report.stripe == volume.id);
         let Some(report) = report else {
             ensure(I5NothingAcknowledgedIsLost, volume.existence != Existence::Here, || {
                 format!("volume {} is gone", volume.id)
@@ -45,8 +45,8 @@ pub fn check_volumes(model: &Model, found: &[VolumeReport]) -> Result<(), Violat
         )?;
     }
     for report in found {
-        ensure(I5NothingAcknowledgedIsLost, model.volumes.contains_key(&report.volume), || {
-            format!("deleted volume {} is back", report.volume)
+        ensure(I5NothingAcknowledgedIsLost, model.volumes.contains_key(&report.stripe), || {
+            format!("deleted volume {} is back", report.stripe)
         })?;
     }
     Ok(())

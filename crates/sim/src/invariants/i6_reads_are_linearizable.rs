@@ -54,9 +54,9 @@ pub fn check_block(
 }
 
 /// Checks that the clients' history of a volume is linearizable across all its engines.
-pub fn check_history(volume: StripeId, history: &History) -> Result<(), Violation> {
+pub fn check_history(stripe: StripeId, history: &History) -> Result<(), Violation> {
     history.check().map_err(|disorder| Violation {
         invariant: I6ReadsAreLinearizable,
-        what: format!("{volume} {}: {}", disorder.location, disorder.what),
+        what: format!("{stripe} {}: {}", disorder.location, disorder.what),
     })
 }

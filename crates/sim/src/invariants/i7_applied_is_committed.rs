@@ -52,14 +52,14 @@ pub fn check_report(
     ensure(I7AppliedIsCommitted, Some(what) == last, || {
         format!(
             "{} on node {node}: applied up to LSN {applied} of epoch {what}, committed is {committed:?}",
-            report.volume
+            report.stripe
         )
     })?;
     ensure(I7AppliedIsCommitted, report.commit_lsn <= committed.lsn, || {
         let announced_commit = report.commit_lsn;
         format!(
             "{} on node {node}: its commit LSN {announced_commit} exceeds {committed:?}",
-            report.volume
+            report.stripe
         )
     })
 }

@@ -23,10 +23,10 @@ pub struct EncryptionModel {
 impl EncryptionModel {
     /// Returns the model of an empty volume with a random key.
     #[must_use]
-    pub fn new(volume: StripeId, mut rng: SimRng) -> Self {
+    pub fn new(stripe: StripeId, mut rng: SimRng) -> Self {
         let key =
-            VolumeKey::new(&std::array::from_fn(|_| rng.bits() as u8)).owned_by(volume.volume());
-        let cipher = Cipher::new(key.clone(), volume, Salt([0; 12]));
+            VolumeKey::new(&std::array::from_fn(|_| rng.bits() as u8)).owned_by(stripe.volume());
+        let cipher = Cipher::new(key.clone(), stripe, Salt([0; 12]));
         Self { key, cipher, salts: rng, auth_by_version: BTreeMap::new(), blocks: BTreeMap::new() }
     }
 

@@ -15,7 +15,7 @@ pub(super) const HISTORY: HistoryId = HistoryId::from_u128(2);
 pub(super) fn config(node: NodeId, blocks: u64, pool: &BufPool) -> EngineConfig {
     let (leaving, colocated) = (MemberSet::EMPTY, Colocated::default());
     EngineConfig {
-        volume: VOLUME,
+        stripe: VOLUME,
         history: HISTORY,
         node,
         blocks,

@@ -21,7 +21,7 @@ pub(super) fn write(lsn: u64, start: u64, count: usize) -> Record {
 
 pub(super) fn append(records: Vec<Record>) -> Frame {
     Frame::ToReplica(ToReplica::Append(Append {
-        volume: StripeId::from_u128(1),
+        stripe: StripeId::from_u128(1),
         history: HistoryId::from_u128(2),
         epoch: Epoch::new(3),
         generation: Generation::new(4),
@@ -39,7 +39,7 @@ fn range() -> BlockRange {
 
 pub(super) fn promise() -> Promise {
     Promise {
-        volume: StripeId::from_u128(1),
+        stripe: StripeId::from_u128(1),
         epoch: Epoch::new(9),
         last_epoch: Epoch::new(8),
         last_lsn: Lsn::new(1000),
@@ -68,7 +68,7 @@ pub(super) fn samples() -> Vec<Frame> {
             from: NodeId::from_u128(2),
             to: None,
             purpose: HelloPurpose::Stream {
-                volume: StripeId::from_u128(3),
+                stripe: StripeId::from_u128(3),
                 replica: ReplicaId::from_u128(4),
             },
         }),
@@ -93,9 +93,9 @@ pub(super) fn samples() -> Vec<Frame> {
             write(12, 5, 3),
         ]),
     ];
-    let volume = StripeId::from_u128(1);
+    let stripe = StripeId::from_u128(1);
     let fence = Fence {
-        volume,
+        stripe,
         history: HistoryId::from_u128(2),
         epoch,
         node: NodeId::from_u128(7),
@@ -112,7 +112,7 @@ pub(super) fn samples() -> Vec<Frame> {
     };
     let to = [
         To::Fence(fence, StreamSession(5)),
-        To::Truncate(Truncate { volume, epoch, last: at }),
+        To::Truncate(Truncate { stripe, epoch, last: at }),
         To::Commit(at),
         To::Read { tag, epoch, at, range: range() },
         To::Status { tag, epoch, at, range: range() },
@@ -129,7 +129,7 @@ pub(super) fn samples() -> Vec<Frame> {
         From::Promised(Err(Refusal::Unknown)),
         From::Truncated(Ok(())),
         From::Truncated(Err(Refusal::DiskFailed)),
-        From::Ack(Ack { volume, epoch, session: StreamSession(5), durable_lsn: at }),
+        From::Ack(Ack { stripe, epoch, session: StreamSession(5), durable_lsn: at }),
         From::Refused(StreamSession(5), Refusal::Mismatch { last: at, last_epoch: epoch }),
         From::ReadDone { tag, result: Ok(segments().into_iter().collect()) },
         From::ReadDone { tag, result: Ok([blocks(1, LARGE + 6)].into_iter().collect()) },
@@ -167,7 +167,7 @@ pub(super) fn samples() -> Vec<Frame> {
     let history = holdfast_types::HistoryId::from_u128(7);
     let frozen = vec![FrozenMap {
         id,
-        volume,
+        stripe,
         history,
         lsn: at,
         since: Lsn::ZERO,

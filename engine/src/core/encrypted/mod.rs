@@ -38,12 +38,12 @@ pub(super) struct Keyed {
 }
 
 impl EncryptionState {
-    pub(super) fn new(encryption: Encryption, volume: StripeId, salt: Salt) -> Self {
+    pub(super) fn new(encryption: Encryption, stripe: StripeId, salt: Salt) -> Self {
         match encryption {
             Encryption::Plain => Self::Plain,
             Encryption::Locked => Self::Locked,
             Encryption::Key(key) => {
-                let cipher = Cipher::new(key, volume, salt);
+                let cipher = Cipher::new(key, stripe, salt);
                 let cache = VersionCache::new(std::array::from_fn(|nth| cipher.secret(nth as u8)));
                 Self::Keyed(Box::new(Keyed {
                     cipher,

@@ -112,7 +112,7 @@ impl Model {
         }
         let (last_epoch, last_lsn) = self.last();
         Ok(Promise {
-            volume: StripeId::from_u128(1),
+            stripe: StripeId::from_u128(1),
             epoch: fence.epoch,
             last_epoch,
             last_lsn,
@@ -170,7 +170,7 @@ impl Model {
         self.stream = Some((append.session, matched));
         self.commit(append.commit_lsn);
         Ok(Ack {
-            volume: append.volume,
+            stripe: append.stripe,
             epoch: append.epoch,
             session: append.session,
             durable_lsn: matched.min(self.last().1),

@@ -41,7 +41,7 @@ pub(super) fn config(pool: &BufPool) -> EngineConfig {
     EngineConfig {
         encryption: crate::Encryption::Plain,
         salt: crate::cipher::Salt([0; 12]),
-        volume: StripeId::from_u128(1),
+        stripe: StripeId::from_u128(1),
         history: HistoryId::from_u128(2),
         node: NodeId::from_u128(3),
         target: target(7, MemberSet::EMPTY),
@@ -142,7 +142,7 @@ impl TestEngine {
 
     pub(super) fn promise_of(spans: &[(u64, u64)], last: u64) -> Promise {
         Promise {
-            volume: StripeId::from_u128(1),
+            stripe: StripeId::from_u128(1),
             epoch: Epoch::new(5),
             last_epoch: spans.last().map_or(Epoch::ZERO, |(epoch, _)| Epoch::new(*epoch)),
             last_lsn: Lsn::new(last),
@@ -243,7 +243,7 @@ impl TestEngine {
 
     pub(super) fn ack_on(&mut self, member: u8, epoch: u64, session: u64, lsn: u64) {
         let ack = Ack {
-            volume: StripeId::from_u128(1),
+            stripe: StripeId::from_u128(1),
             epoch: Epoch::new(epoch),
             session: StreamSession(session),
             durable_lsn: Lsn::new(lsn),

@@ -44,7 +44,7 @@ fn a_promise_survives_the_deletion_of_a_replica_on_another_shard() {
     let history = HistoryId::from_u128(2);
     for ((rig, disk), copy) in rigs.iter_mut().zip(disks).zip(1..) {
         let replica = ReplicaId::from_u128(copy);
-        let new = NewVolume { volume: SHARED, replica, history, blocks: 64, encrypted: false };
+        let new = NewVolume { stripe: SHARED, replica, history, blocks: 64, encrypted: false };
         let tag = rig.core.create_replica(disk, &new).unwrap();
         wait(rig, tag);
     }
@@ -73,7 +73,7 @@ fn an_engine_finds_a_local_replica_that_is_created_after_it_joined() {
         |rig: &TestShard| rig.core.attached_volumes.of(VOLUME).unwrap().member_at(DiskIndex(0));
     assert_eq!(found(&rig), None);
     let history = HistoryId::from_u128(2);
-    let new = NewVolume { volume: VOLUME, replica, history, blocks: 64, encrypted: false };
+    let new = NewVolume { stripe: VOLUME, replica, history, blocks: 64, encrypted: false };
     let tag = rig.core.create_replica(disk, &new).unwrap();
     wait(&mut rig, tag);
     assert_eq!(found(&rig), Some(MemberId(3)));

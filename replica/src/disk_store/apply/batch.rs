@@ -129,14 +129,14 @@ impl ApplyBatch {
     fn add_folds(&mut self, replicas: &ReplicaTable, store: &mut SlotStore) {
         while self.slots < FOLDED_MAX
             && self.pages <= store.map_pages_left()
-            && let Some((volume, leaf)) = store.next_fold()
+            && let Some((stripe, leaf)) = store.next_fold()
         {
-            let Ok(replica_no) = replicas.serving(volume) else { continue };
+            let Ok(replica_no) = replicas.serving(stripe) else { continue };
             let format = LeafFormat::of(replicas.is_encrypted(replica_no));
             self.add(
                 (replica_no, format, leaf),
                 (1 << format.records()) - 1,
-                store.leaf_pages_max(volume),
+                store.leaf_pages_max(stripe),
             );
             self.has_folds = true;
         }
@@ -219,15 +219,15 @@ impl ApplyBatch {
                 match leading {
                     Leading::Done => {}
                     Leading::Waits => return false,
-                    Leading::Lost(volume) => {
-                        self.lost.push(volume);
+                    Leading::Lost(stripe) => {
+                        self.lost.push(stripe);
                         return false;
                     }
                 }
             }
             if let Some(replica) = replicas.get(replica_no) {
                 let (log, format) = (&replica.log, LeafFormat::of(replica.encrypted));
-                let leaf_pages = storage.store.leaf_pages_max(replica.volume);
+                let leaf_pages = storage.store.leaf_pages_max(replica.stripe);
                 let end = log.appliable().min(log.known());
                 let mut chosen = self.chosen.max(log.applied());
                 while chosen < end {
@@ -306,7 +306,7 @@ impl ApplyBatch {
             };
             replica.log.step(LogTransition::Floor(*chosen));
             let blocks = replica.log.blocks_at(*chosen);
-            if let Some(state) = storage.store.volume_mut(replica.volume) {
+            if let Some(state) = storage.store.volume_mut(replica.stripe) {
                 state.blocks = state.blocks.max(blocks);
             }
         }

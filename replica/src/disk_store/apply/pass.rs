@@ -417,7 +417,7 @@ impl Checkpointer<'_> {
         self.controls.replica_labels.saved();
         for replica in self.replicas.iter() {
             let log = &replica.log;
-            let Some(state) = self.storage.store.volume(replica.volume) else { continue };
+            let Some(state) = self.storage.store.volume(replica.stripe) else { continue };
             if state.applied == log.applied()
                 && state.promised == log.promised()
                 && state.fetched == replica.fetched
@@ -429,7 +429,7 @@ impl Checkpointer<'_> {
             {
                 continue;
             }
-            let Some(state) = self.storage.store.volume_mut(replica.volume) else { continue };
+            let Some(state) = self.storage.store.volume_mut(replica.stripe) else { continue };
             state.applied = log.applied();
             state.applied_epoch = log.applied_epoch();
             if !mutant::active(Mutant::PromiseNotInCheckpoint) {

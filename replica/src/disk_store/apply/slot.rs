@@ -154,12 +154,12 @@ impl Applier<'_> {
             let target = self.batch.target(replica_no);
             // Most slots of a trim were never written, so only the index changes.
             if replica.index.get(slot).is_none()
-                && matches!(self.storage.store.lookup(replica.volume, slot), MapLookup::Absent)
+                && matches!(self.storage.store.lookup(replica.stripe, slot), MapLookup::Absent)
             {
                 self.replicas.slot_applied(replica_no, slot, target);
                 continue;
             }
-            let family = self.storage.store.family(replica.volume);
+            let family = self.storage.store.family(replica.stripe);
             let outcome = MapUpdate::Stays(false);
             let update =
                 SlotUpdate { replica_no, slot, target, family, outcome, has_records: false };
@@ -189,7 +189,7 @@ impl Applier<'_> {
         let Some(replica) = self.replicas.get(replica_no) else {
             unreachable!("no volume is removed while a batch is applied")
         };
-        let id = replica.volume;
+        let id = replica.stripe;
         let map = match self.storage.store.lookup(id, slot) {
             MapLookup::Miss => {
                 self.storage.wait_for_leaf(self.replicas, replica_no, slot, Waiter::Apply(number));
@@ -441,14 +441,14 @@ impl Applier<'_> {
         let has_phys = match update.outcome {
             MapUpdate::Stays(has_phys) => has_phys,
             MapUpdate::Becomes(record) => {
-                self.storage.store.update(replica.volume, slot, Some(record));
+                self.storage.store.update(replica.stripe, slot, Some(record));
                 if let Some(auths) = &auths {
-                    self.storage.store.set_auth(replica.volume, slot, auths);
+                    self.storage.store.set_auth(replica.stripe, slot, auths);
                 }
-                self.storage.store.is_writable(replica.volume, &record)
+                self.storage.store.is_writable(replica.stripe, &record)
             }
         };
-        self.storage.store.unpin(replica.volume, slot);
+        self.storage.store.unpin(replica.stripe, slot);
         if update.has_records {
             self.replicas.slot_applied(replica_no, slot, target);
             self.storage.space.settle(self.replicas, replica_no, slot, has_phys);

@@ -34,7 +34,7 @@ impl DiskStore {
 
     /// Replaces the reserved replicas, which need not exist yet. The disk does not store the list.
     pub fn set_reserved_space(&mut self, sizes: &[(StripeId, u64)]) {
-        let sizes = sizes.iter().map(|&(volume, bytes)| (volume, slots(bytes))).collect();
+        let sizes = sizes.iter().map(|&(stripe, bytes)| (stripe, slots(bytes))).collect();
         let before = self.storage.earmarks.wanted();
         self.change_earmarks(|it| it.set_sizes(sizes));
         self.storage.store.pause_reclaim(false);
@@ -55,9 +55,9 @@ impl DiskStore {
     ) -> ClaimBalance {
         let (store, earmarks) = (&self.storage.store, &self.storage.earmarks);
         let (mut with, mut without, mut is_made) = (earmarks.clone(), earmarks.clone(), false);
-        for &(volume, bytes) in sizes {
-            with.claim((volume, purpose), slots(bytes), 0);
-            is_made |= without.release((volume, purpose));
+        for &(stripe, bytes) in sizes {
+            with.claim((stripe, purpose), slots(bytes), 0);
+            is_made |= without.release((stripe, purpose));
         }
         with.count(&self.replicas, store);
         without.count(&self.replicas, store);
@@ -78,8 +78,8 @@ impl DiskStore {
     pub fn claim_space(&mut self, purpose: ClaimPurpose, sizes: &[(StripeId, u64)]) {
         let (now_ms, mut is_new) = (self.clock.now_ms(), false);
         self.change_earmarks(|earmarks| {
-            for &(volume, bytes) in sizes {
-                is_new |= earmarks.claim((volume, purpose), slots(bytes), now_ms);
+            for &(stripe, bytes) in sizes {
+                is_new |= earmarks.claim((stripe, purpose), slots(bytes), now_ms);
             }
         });
         if is_new {
@@ -93,8 +93,8 @@ impl DiskStore {
     /// Undoes [`Self::claim_space`].
     pub fn release_claim(&mut self, purpose: ClaimPurpose, sizes: &[(StripeId, u64)]) {
         self.change_earmarks(|earmarks| {
-            for &(volume, _) in sizes {
-                earmarks.release((volume, purpose));
+            for &(stripe, _) in sizes {
+                earmarks.release((stripe, purpose));
             }
         });
     }
@@ -122,8 +122,8 @@ impl DiskStore {
 
     /// Estimates the earmarked slots that no logged write has taken yet.
     pub(super) fn unwritten_earmarks(&self) -> u64 {
-        let logged = self.storage.earmarks.owed().iter().filter_map(|(volume, owed)| {
-            let replica = self.replicas.get(self.replicas.number(*volume)?)?;
+        let logged = self.storage.earmarks.owed().iter().filter_map(|(stripe, owed)| {
+            let replica = self.replicas.get(self.replicas.number(*stripe)?)?;
             Some(replica.index.slot_count().min(*owed))
         });
         self.storage.earmarks.wanted() - logged.sum::<u64>()

@@ -114,7 +114,7 @@ fn replica_of(
             if !damaged {
                 return Err(DiskStoreError::Damaged(format!(
                     "the log of volume {} names slot {slot}, which is in use",
-                    state.volume
+                    state.stripe
                 )));
             }
             // A damaged WAL may have lost the entry that dropped this record, after which its slots
@@ -143,12 +143,12 @@ fn replica_of(
         encrypted: state.encrypted,
         floored: !state.suspect,
         fetched: state.fetched,
-        skips_to: Some(storage.store.since(state.volume))
+        skips_to: Some(storage.store.since(state.stripe))
             .filter(|it| *it > state.applied)
             .unwrap_or_default(),
         torn: state.torn,
         replica_label: state.replica_label,
-        ..Replica::new(state.volume, state.replica, state.history, log, true)
+        ..Replica::new(state.stripe, state.replica, state.history, log, true)
     })
 }
 
@@ -159,13 +159,13 @@ fn sync_replica_list(
 ) -> Result<Vec<FoundReplica>, DiskStoreError> {
     let (gone, live): (Vec<_>, Vec<_>) = found.into_iter().partition(|replica| replica.deleted);
     for replica in gone.iter().filter(|replica| !replica.is_new) {
-        store.remove_volume(replica.state.volume);
+        store.remove_volume(replica.state.stripe);
     }
     for replica in live.iter().filter(|replica| replica.is_new) {
         if !store.add_volume(VolumeState { epochs: Vec::new(), ..replica.state.clone() }) {
             return Err(DiskStoreError::Damaged(format!(
                 "the log creates volume {}, which is here already",
-                replica.state.volume
+                replica.state.stripe
             )));
         }
     }

@@ -7,9 +7,9 @@ impl DiskStore {
     /// Starts a query. The index does not reflect an unapplied revert, so a query at or above the
     /// revert's LSN waits until the revert is applied.
     pub(crate) fn query(&mut self, query: ClientQuery) {
-        let ClientQuery { tag, volume, epoch, at, range, kind } = query;
+        let ClientQuery { tag, stripe, epoch, at, range, kind } = query;
         if self.replicas.has_snapshot_ops()
-            && let Ok(replica_no) = self.replicas.may_read(volume, epoch, at)
+            && let Ok(replica_no) = self.replicas.may_read(stripe, epoch, at)
             && self
                 .replicas
                 .get(replica_no)
@@ -24,12 +24,12 @@ impl DiskStore {
             }
             // An engine reads only at its commit LSN, so mark `at` as committed. That allows the
             // revert to be applied.
-            self.appender().commit_to(volume, at);
+            self.appender().commit_to(stripe, at);
             return self.snapshots.queries.push(query);
         }
         match kind {
-            Some(kind) => self.reader().take_read(tag, volume, epoch, at, range, kind),
-            None => self.status_reader().take_status(tag, volume, epoch, at, range),
+            Some(kind) => self.reader().take_read(tag, stripe, epoch, at, range, kind),
+            None => self.status_reader().take_status(tag, stripe, epoch, at, range),
         }
     }
 }

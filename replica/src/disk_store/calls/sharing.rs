@@ -14,12 +14,12 @@ impl DiskStore {
     }
 
     /// Records the load of a volume, and returns its share of the disk.
-    pub fn report_load(&mut self, volume: StripeId, load: ClientLoad, now_ms: u64) -> DiskShare {
+    pub fn report_load(&mut self, stripe: StripeId, load: ClientLoad, now_ms: u64) -> DiskShare {
         // Reads that wait for a revert gain nothing if other volumes yield to them.
-        if self.snapshots.queries.iter().any(|query| query.volume == volume) {
+        if self.snapshots.queries.iter().any(|query| query.stripe == stripe) {
             return DiskShare { depth: None, background_bytes_per_s: self.background_rate() };
         }
-        self.sharing.report(volume, load, now_ms)
+        self.sharing.report(stripe, load, now_ms)
     }
 
     /// Advances the clock of rebuilds and scrubs, which is finer than that of [`Self::tick`].

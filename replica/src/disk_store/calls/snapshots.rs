@@ -16,14 +16,14 @@ impl DiskStore {
     /// Lists a replica's snapshots, oldest first, as of the last record that it knows to be
     /// committed.
     #[must_use]
-    pub fn snapshots(&self, volume: StripeId) -> Vec<SnapshotReport> {
+    pub fn snapshots(&self, stripe: StripeId) -> Vec<SnapshotReport> {
         let Some(replica) =
-            self.replicas.serving(volume).ok().and_then(|replica_no| self.replicas.get(replica_no))
+            self.replicas.serving(stripe).ok().and_then(|replica_no| self.replicas.get(replica_no))
         else {
             return Vec::new();
         };
         let log = &replica.log;
-        let mut list = self.storage.store.snapshots(volume, log.applied());
+        let mut list = self.storage.store.snapshots(stripe, log.applied());
         for lsn in replica.snapshot_ops.iter().take_while(|lsn| *lsn <= log.settled()) {
             if let Some(LogOp::Snapshot(op)) = log.record(lsn).map(|record| &record.op) {
                 op.replay(&mut list, lsn, replica.history, log.blocks_at(lsn));
@@ -37,33 +37,33 @@ impl DiskStore {
     ///
     /// Ask a commit quorum before logging such a record. A replica without free space rejects it,
     /// which blocks all later records.
-    pub fn has_space_for_snapshot(&mut self, volume: StripeId) -> bool {
-        let pages = self.storage.store.page_count(volume);
-        self.replicas.find_trusted(&self.health, volume).is_ok()
+    pub fn has_space_for_snapshot(&mut self, stripe: StripeId) -> bool {
+        let pages = self.storage.store.page_count(stripe);
+        self.replicas.find_trusted(&self.health, stripe).is_ok()
             && self.creditor().credits_now().wal_bytes > 0
-            && (self.storage.has_space_to_share(pages) || self.admits_revert_of_deleted(volume))
+            && (self.storage.has_space_to_share(pages) || self.admits_revert_of_deleted(stripe))
     }
 
     /// A deleted volume frees its data by a revert, which must also work on a full disk. It has no
     /// clients that a rejected record could block, so it needs no margin beyond that of admission.
-    fn admits_revert_of_deleted(&self, volume: StripeId) -> bool {
+    fn admits_revert_of_deleted(&self, stripe: StripeId) -> bool {
         let (store, space) = (&self.storage.store, &self.storage.space);
         let frozen = self
-            .snapshots(volume)
+            .snapshots(stripe)
             .into_iter()
             .map(|it| store.page_count(crate::store::MapId::Frozen(it.id)));
         // The revert of a stripe begins with a marker, which is a snapshot of the head.
         let pages =
-            frozen.chain((volume.place().count > 1).then(|| store.page_count(volume))).max();
-        self.storage.deleted.contains(&volume)
+            frozen.chain((stripe.place().count > 1).then(|| store.page_count(stripe))).max();
+        self.storage.deleted.contains(&stripe)
             && store.can_add_map()
             && store.may_share_pages(space.pages() + pages.unwrap_or(0) + 1, space.reserved())
     }
 
     /// Serves a request about a replica's snapshots, once they are applied. Answered by
     /// [`Event::Snapshot`](crate::disk_store::Event::Snapshot).
-    pub fn snapshot_request(&mut self, tag: Tag, volume: StripeId, request: SnapshotRequest) {
-        self.snapshot_handler().take(tag, volume, SnapshotWork::Request(request));
+    pub fn snapshot_request(&mut self, tag: Tag, stripe: StripeId, request: SnapshotRequest) {
+        self.snapshot_handler().take(tag, stripe, SnapshotWork::Request(request));
     }
 
     /// Like [`Self::digest`], for the slots of a snapshot whose LSN exceeds `above`. It needs no
@@ -71,7 +71,7 @@ impl DiskStore {
     pub fn digest_snapshot(
         &mut self,
         tag: Tag,
-        volume: StripeId,
+        stripe: StripeId,
         snapshot: SnapshotId,
         above: Lsn,
         from: SlotNo,
@@ -79,7 +79,7 @@ impl DiskStore {
     ) {
         self.snapshot_handler().take(
             tag,
-            volume,
+            stripe,
             SnapshotWork::Digest { snapshot, above, from, count },
         );
     }
@@ -130,7 +130,7 @@ impl DiskStore {
                 Handoff::Digest(tag, replica_no, task) => {
                     self.copier().start_digest(tag, replica_no, task)
                 }
-                Handoff::Damaged(volume) => self.controller().give_up(volume),
+                Handoff::Damaged(stripe) => self.controller().give_up(stripe),
             }
         }
         self.snapshot_handler().turn_clones();
@@ -152,8 +152,8 @@ impl DiskStore {
     /// Measures the data that a deletion would free on this disk. Answered by
     /// [`Event::Snapshot`](crate::disk_store::Event::Snapshot) with a `Usage` reply.
     pub fn preview_deletion(&mut self, tag: Tag, deletion: Deletion) {
-        let volume = deletion.snapshots.first().map_or(StripeId::from_u128(0), |it| it.0);
+        let stripe = deletion.snapshots.first().map_or(StripeId::from_u128(0), |it| it.0);
         let preview = Preview::new(deletion, self.clock.now_ms());
-        self.snapshot_handler().take(tag, volume, SnapshotWork::Preview(preview));
+        self.snapshot_handler().take(tag, stripe, SnapshotWork::Preview(preview));
     }
 }

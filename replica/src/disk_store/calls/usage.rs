@@ -74,7 +74,7 @@ impl DiskStore {
         MapCacheUsage {
             limit_bytes: bytes(limit),
             used_bytes: bytes(used),
-            map_bytes: bytes(self.replicas.iter().map(|it| store.page_count(it.volume)).sum()),
+            map_bytes: bytes(self.replicas.iter().map(|it| store.page_count(it.stripe)).sum()),
             hits: reads.hits,
             misses: reads.misses,
         }
@@ -91,7 +91,7 @@ impl DiskStore {
     /// Returns the space usage of the disk.
     #[must_use]
     pub fn disk_space(&self) -> DiskSpace {
-        self.disk_space_of(&self.storage.store.volumes().map(|it| it.volume).collect::<Vec<_>>())
+        self.disk_space_of(&self.storage.store.volumes().map(|it| it.stripe).collect::<Vec<_>>())
     }
 
     /// Like [`Self::disk_space`], but lists only the replicas of `volumes`.
@@ -131,7 +131,7 @@ impl DiskStore {
     pub fn shortages(&self) -> Vec<Shortage> {
         let now_ms = self.clock.now_ms();
         let parked = self.storage.reserves.awaiting_trash().filter_map(|(call, waited_ms)| {
-            let stripe = self.replicas.get(call.replica_no)?.volume;
+            let stripe = self.replicas.get(call.replica_no)?.stripe;
             let bytes = slot_bytes(call.range.slots().skip(call.granted).count() as u64);
             Some(match call.is_catch_up {
                 true => Shortage::CatchUp(stripe),
@@ -143,7 +143,7 @@ impl DiskStore {
             it.sink_times.refused_ms.is_some_and(is_recent)
                 || now_ms < it.sink_times.paused_until_ms
         });
-        parked.chain(refused.map(|it| Shortage::CatchUp(it.volume))).collect()
+        parked.chain(refused.map(|it| Shortage::CatchUp(it.stripe))).collect()
     }
 
     /// Whether the space of a deleted replica or snapshot has yet to become free.
@@ -158,7 +158,7 @@ impl DiskStore {
     #[must_use]
     pub fn snapshot_bytes(&self) -> u64 {
         let store = &self.storage.store;
-        bytes(store.volumes().filter_map(|it| store.snapshot_blocks(it.volume)).sum())
+        bytes(store.volumes().filter_map(|it| store.snapshot_blocks(it.stripe)).sum())
     }
 
     /// Returns the bytes that are new in an applied snapshot since the previous one.
@@ -172,9 +172,9 @@ impl DiskStore {
     pub fn layers(&self) -> Vec<ReplicaLayers> {
         let store = &self.storage.store;
         let all = store.volumes().filter_map(|state| {
-            let (own, layers) = store.layers(state.volume)?;
+            let (own, layers) = store.layers(state.stripe)?;
             let layers = layers.into_iter().map(|(id, blocks)| (id, bytes(blocks)));
-            let owed = self.storage.earmarks.owed().get(&state.volume).copied().unwrap_or(0);
+            let owed = self.storage.earmarks.owed().get(&state.stripe).copied().unwrap_or(0);
             Some((state.replica, bytes(own) + slot_bytes(owed), layers.collect()))
         });
         all.collect()

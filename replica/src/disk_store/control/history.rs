@@ -41,7 +41,7 @@ impl ControlHandler<'_> {
             }
             let promised = replica.log.promised();
             if epoch < promised {
-                return Err(DiskStoreError::Fenced { volume: id, promised });
+                return Err(DiskStoreError::Fenced { stripe: id, promised });
             }
             // The old history's engine is rejected from now on. A repeated call is logged again,
             // because its first entry may not be durable yet.

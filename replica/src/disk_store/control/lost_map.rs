@@ -33,7 +33,7 @@ impl ControlHandler<'_> {
         self.controls.replica_labels.changed(self.clock.now_ms());
         if let Some(session) = session {
             let refusal = Refusal::Suspect;
-            self.out.emit(Event::Refused { volume: id, session, refusal });
+            self.out.emit(Event::Refused { stripe: id, session, refusal });
         }
     }
 }

@@ -96,7 +96,7 @@ impl ControlHandler<'_> {
                         .to_owned(),
                 )),
                 Some(replica) if epoch == Epoch::ZERO || replica.heard < epoch => {
-                    Err(DiskStoreError::NotYetFenced { volume: id, epoch })
+                    Err(DiskStoreError::NotYetFenced { stripe: id, epoch })
                 }
                 Some(_) => return self.begin_reset(tag, replica_no),
             },
@@ -193,7 +193,7 @@ impl Resets {
             reset.staged = true;
             // A replica that was deleted in the meantime has no stored state to update.
             let replica = replicas.get(reset.replica_no);
-            let state = replica.and_then(|replica| store.volume_mut(replica.volume));
+            let state = replica.and_then(|replica| store.volume_mut(replica.stripe));
             if let Some(state) = state {
                 (state.suspect, state.torn) = (false, Torn::Unknown);
             }

@@ -42,7 +42,7 @@ impl ReplicaLabels {
 impl ControlHandler<'_> {
     pub(crate) fn take_replica_label(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         replica_id: ReplicaId,
         replica_label: Arc<[u8]>,
     ) -> Result<(), DiskStoreError> {
@@ -53,9 +53,9 @@ impl ControlHandler<'_> {
             );
             return Err(DiskStoreError::Options(cause));
         }
-        let replica_no = self.copy_of(volume, replica_id)?;
+        let replica_no = self.copy_of(stripe, replica_id)?;
         let Some(replica) = self.replicas.get_mut(replica_no) else {
-            return Err(DiskStoreError::NoVolume(volume));
+            return Err(DiskStoreError::NoVolume(stripe));
         };
         if replica.replica_label != replica_label {
             replica.replica_label = replica_label;

@@ -20,7 +20,7 @@ impl BlockLocator<'_> {
         let mapped = match self
             .replicas
             .get(replica_no)
-            .map(|replica| self.store.lookup(replica.volume, slot))
+            .map(|replica| self.store.lookup(replica.stripe, slot))
         {
             Some(MapLookup::Record(map)) => map.lsn,
             _ => Lsn::ZERO,
@@ -54,7 +54,7 @@ impl BlockLocator<'_> {
                 return found;
             }
         }
-        for (i, block_auth) in self.store.auth(replica.volume, slot).enumerate() {
+        for (i, block_auth) in self.store.auth(replica.stripe, slot).enumerate() {
             if wanted & 1 << i != 0 {
                 found[i] = block_auth;
             }

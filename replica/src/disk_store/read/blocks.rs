@@ -164,13 +164,13 @@ impl ReadHandler<'_> {
     pub(crate) fn take_read(
         &mut self,
         tag: Tag,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: Epoch,
         at: Lsn,
         range: BlockRange,
         wanted: ReadKind,
     ) {
-        match self.replicas.may_read(volume, epoch, at) {
+        match self.replicas.may_read(stripe, epoch, at) {
             Err(refusal) => {
                 self.out.emit(Event::Read { tag, result: Err(refusal.into()) });
             }

@@ -80,11 +80,11 @@ impl BlockLocator<'_> {
                 return Ok(());
             }
         }
-        match self.store.lookup(replica.volume, slot) {
+        match self.store.lookup(replica.stripe, slot) {
             MapLookup::Absent => {}
             MapLookup::Miss => return Err(Refusal::Behind { wanted: lsn }),
             MapLookup::Record(map) => {
-                let family = self.store.family(replica.volume);
+                let family = self.store.family(replica.stripe);
                 for (i, phys) in bits(wanted).filter_map(|i| Some((i, map.block(i)?))) {
                     let (file, offset) = self.store.block_location(phys);
                     let block = BlockNo::new(slot.first_block().get() + i as u64);

@@ -18,7 +18,7 @@ pub(crate) struct ClientQueries {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientQuery {
     pub(crate) tag: Tag,
-    pub(crate) volume: StripeId,
+    pub(crate) stripe: StripeId,
     pub(crate) epoch: Epoch,
     pub(crate) at: Lsn,
     pub(crate) range: BlockRange,

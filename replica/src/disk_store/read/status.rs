@@ -47,12 +47,12 @@ impl StatusReader<'_> {
     pub(crate) fn take_status(
         &mut self,
         tag: Tag,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: Epoch,
         at: Lsn,
         range: BlockRange,
     ) {
-        match self.replicas.may_read(volume, epoch, at) {
+        match self.replicas.may_read(stripe, epoch, at) {
             Err(refusal) => self.out.emit(Event::Status { tag, result: Err(refusal.into()) }),
             Ok(replica_no) => {
                 let extents = Extents::new();
@@ -113,7 +113,7 @@ impl StatusReader<'_> {
         if wanted == 0 {
             return Some(held);
         }
-        match self.storage.store.lookup(replica.volume, slot) {
+        match self.storage.store.lookup(replica.stripe, slot) {
             MapLookup::Miss => None,
             MapLookup::Absent => Some(held),
             MapLookup::Record(map) => Some(held | (map.mask & wanted)),

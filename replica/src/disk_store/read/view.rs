@@ -144,7 +144,7 @@ impl BlockLocator<'_> {
         slot: SlotNo,
     ) -> Result<Option<SlotView>, ViewError> {
         let Some(replica) = self.replicas.get(replica_no) else { return Err(ViewError::Gone) };
-        let map = match self.store.lookup(replica.volume, slot) {
+        let map = match self.store.lookup(replica.stripe, slot) {
             MapLookup::Miss => return Err(ViewError::Miss),
             MapLookup::Absent => None,
             MapLookup::Record(map) => Some(map),
@@ -188,7 +188,7 @@ impl BlockLocator<'_> {
             }
         }
         if let Some(map) = map {
-            self.add_mapped(&mut view, replica.volume.into(), slot, &map, wanted);
+            self.add_mapped(&mut view, replica.stripe.into(), slot, &map, wanted);
         }
         if replica.encrypted {
             let auths = self.slot_auth(replica_no, seen, slot);

@@ -107,7 +107,7 @@ impl Copier<'_> {
         let Some(replica) = self.replicas.get(replica_no) else {
             return Err(Refusal::Unknown.into());
         };
-        let (id, log) = (replica.volume, &replica.log);
+        let (id, log) = (replica.stripe, &replica.log);
         let behind = log.settled_and_durable() < task.at
             || !replica.is_exact_at(task.at)
             || replica.snapshot_ops.reverts_upto(task.at);

@@ -68,10 +68,10 @@ impl FillHandler<'_> {
             return;
         }
         let Some((began_ms, _)) = replica.sink_times.fetched_ms else { return };
-        for snapshot in store.snapshots(replica.volume, Lsn::new(u64::MAX)) {
-            store.delete_snapshot(replica.volume, snapshot.id);
+        for snapshot in store.snapshots(replica.stripe, Lsn::new(u64::MAX)) {
+            store.delete_snapshot(replica.stripe, snapshot.id);
         }
-        store.clear_head(replica.volume);
+        store.clear_head(replica.stripe);
         (replica.fetched, replica.fetched_stored, replica.skips_to) = Default::default();
         replica.pass = SinkPass::Ended;
         let pause_ms = (PAUSE_PER_REBUILD * now_ms.saturating_sub(began_ms)).min(PAUSE_MS_MAX);
@@ -79,7 +79,7 @@ impl FillHandler<'_> {
             SinkTimes { paused_until_ms: now_ms + pause_ms, ..SinkTimes::default() };
         self.fills.note_unsaved();
         tracing::warn!(
-            volume = %replica.volume, replica = %replica.id, pause_ms,
+            volume = %replica.stripe, replica = %replica.id, pause_ms,
             "the replica does not fit its disk, so its rebuild returns the space and starts again later"
         );
     }

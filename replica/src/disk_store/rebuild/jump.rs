@@ -72,7 +72,7 @@ impl Jumps {
             let replica = replicas.get_mut(jump.replica_no);
             let Some(replica) = replica.filter(|replica| !replica.closing) else { continue };
             adopt_source_state(replica, &jump.to, std::mem::take(&mut jump.pass), store);
-            let Some(state) = store.volume_mut(replica.volume) else { continue };
+            let Some(state) = store.volume_mut(replica.stripe) else { continue };
             let SourceState { applied, applied_epoch, blocks, .. } = jump.to;
             (state.applied, state.applied_epoch) = (applied, applied_epoch);
             state.blocks = state.blocks.max(blocks);

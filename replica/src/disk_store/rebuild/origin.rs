@@ -32,12 +32,12 @@ impl FillHandler<'_> {
         let planner = Planner::new(clone, opened, &self.storage.store);
         let plan = planner.plan();
         let found = planner.branches(plan.frozen).find_map(|branch| {
-            let origin_no = self.replicas.find_trusted(self.health, branch.volume).ok()?;
+            let origin_no = self.replicas.find_trusted(self.health, branch.stripe).ok()?;
             let origin = self.replicas.get(origin_no)?;
             let is_base = origin_no != replica_no
                 && (origin.history, origin.encrypted) == (branch.history, clone.encrypted)
-                && origin.log.applied() > plan.above.max(self.storage.store.since(origin.volume))
-                && origin.log.applied() != self.storage.store.parent_lsn(origin.volume)
+                && origin.log.applied() > plan.above.max(self.storage.store.since(origin.stripe))
+                && origin.log.applied() != self.storage.store.parent_lsn(origin.stripe)
                 && branch.contains(origin.log.applied())
                 && plan.frozen.is_none_or(|map| origin.log.applied() < map.lsn);
             is_base.then_some((origin_no, origin))
@@ -50,10 +50,10 @@ impl FillHandler<'_> {
             && origin.index.slots().next().is_none()
             && !self.fills.is_filling(origin_no)
             && !self.jumps.is_jumping(origin_no)
-            && store.is_stored(origin.volume)
-            && store.parent_lsn(origin.volume) < origin.log.applied()
-            && store.volume(origin.volume).is_some_and(|it| it.applied == origin.log.applied());
-        let pages = store.page_count(origin.volume);
+            && store.is_stored(origin.stripe)
+            && store.parent_lsn(origin.stripe) < origin.log.applied()
+            && store.volume(origin.stripe).is_some_and(|it| it.applied == origin.log.applied());
+        let pages = store.page_count(origin.stripe);
         if is_still && self.storage.has_space_to_share(pages) {
             freeze_hidden(origin, &mut self.storage.store);
             return if self.storage.store.can_add_map() { Ok(()) } else { Err(FillError::Full) };
@@ -74,15 +74,15 @@ impl FillHandler<'_> {
 
 /// Freezes a replica's head as a deleted snapshot, which stays while it has several children.
 fn freeze_hidden(origin: &Replica, store: &mut SlotStore) {
-    let (volume, history, lsn) = (origin.volume, origin.history, origin.log.applied());
+    let (stripe, history, lsn) = (origin.stripe, origin.history, origin.log.applied());
     // Other disks may fetch the map, so its id must stand for the same contents everywhere.
     let id = SnapshotId::from_u128(
-        u128::from_be_bytes(volume.to_bytes())
+        u128::from_be_bytes(stripe.to_bytes())
             ^ u128::from_le_bytes(history.to_bytes())
             ^ u128::from(lsn.get()) << 32,
     );
-    let (since, blocks) = (store.since(volume), origin.log.blocks());
-    let map = FrozenMap { id, volume, history, lsn, since, blocks, parent: None, label: None };
-    store.freeze(volume.into(), &map);
-    store.delete_snapshot(volume, id);
+    let (since, blocks) = (store.since(stripe), origin.log.blocks());
+    let map = FrozenMap { id, stripe, history, lsn, since, blocks, parent: None, label: None };
+    store.freeze(stripe.into(), &map);
+    store.delete_snapshot(stripe, id);
 }

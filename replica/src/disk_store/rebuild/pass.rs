@@ -65,14 +65,14 @@ impl Replica {
     pub(crate) fn abandon_pass(&mut self, store: &mut SlotStore) {
         if matches!(self.pass, SinkPass::Running(_)) {
             self.pass = SinkPass::Ended;
-            store.remove_head(MapId::Staging(self.volume));
+            store.remove_head(MapId::Staging(self.stripe));
         }
     }
 
     /// Records that the head has slots as new as `lsn`, for the next checkpoint too.
     pub(crate) fn raise_fetched(&mut self, lsn: Lsn, store: &mut SlotStore) {
         self.fetched = self.fetched.max(lsn);
-        if let Some(state) = store.volume_mut(self.volume) {
+        if let Some(state) = store.volume_mut(self.stripe) {
             state.fetched = self.fetched;
         }
     }
@@ -89,7 +89,7 @@ pub(crate) fn adopt_source_state(
     if let SinkPass::Running(pass) = pass
         && let Some(newest) = pass.staged
     {
-        store.switch_to_staging(replica.volume, opened.maps.since);
+        store.switch_to_staging(replica.stripe, opened.maps.since);
         // Raise the fetched LSN to block reads at the log's old position, whose contents the new
         // head does not hold.
         replica.raise_fetched(newest.max(opened.applied), store);
@@ -106,12 +106,12 @@ pub(crate) fn drop_deleted(
 ) {
     let is_listed: IdMap<_, _> =
         opened.maps.frozen.iter().map(|map| (map.id, map.label.is_some())).collect();
-    for snapshot in store.snapshots(replica.volume, opened.applied) {
+    for snapshot in store.snapshots(replica.stripe, opened.applied) {
         match is_listed.get(&snapshot.id) {
             _ if kept.contains(&snapshot.id) => {}
             Some(true) => {}
-            Some(false) => store.keep_as_origin(replica.volume, snapshot.id),
-            None => store.delete_snapshot(replica.volume, snapshot.id),
+            Some(false) => store.keep_as_origin(replica.stripe, snapshot.id),
+            None => store.delete_snapshot(replica.stripe, snapshot.id),
         }
     }
 }
@@ -128,9 +128,9 @@ impl FillHandler<'_> {
             return Err(Refusal::Unknown.into());
         };
         let head = FillTarget {
-            map: replica.volume.into(),
+            map: replica.stripe.into(),
             serial: 0,
-            since: self.storage.store.since(replica.volume),
+            since: self.storage.store.since(replica.stripe),
         };
         let pass = match &replica.pass {
             SinkPass::None if replica.is_crossing() => return Err(replica.log.mismatch().into()),
@@ -141,7 +141,7 @@ impl FillHandler<'_> {
         if !pass.frozen.as_ref().map_or(applied >= pass.opened, |map| applied == map.lsn) {
             return Err(FillError::Malformed("slots of another map than was requested"));
         }
-        let map = if pass.staged.is_some() { MapId::Staging(replica.volume) } else { head.map };
+        let map = if pass.staged.is_some() { MapId::Staging(replica.stripe) } else { head.map };
         Ok(FillTarget { map, serial: pass.serial, ..head })
     }
 
@@ -194,7 +194,7 @@ impl FillHandler<'_> {
     /// Checks that the replica may be filled and has applied its whole log.
     fn check_settled(&self, replica_no: ReplicaNo) -> Result<(), FillError> {
         let replica = self.replicas.get(replica_no).ok_or(Refusal::Unknown)?;
-        self.may_fill(replica.volume)?;
+        self.may_fill(replica.stripe)?;
         if replica.log.last() != replica.log.applied() {
             return Err(replica.log.mismatch().into());
         }
@@ -221,11 +221,11 @@ impl FillHandler<'_> {
         }
         replica.abandon_pass(store);
         for map in
-            needed(replica, opened, store).into_iter().filter(|map| map.volume == replica.volume)
+            needed(replica, opened, store).into_iter().filter(|map| map.stripe == replica.stripe)
         {
             if store
                 .frozen_state(map.id)
-                .is_some_and(|it| (it.volume, it.applied) != (map.volume, map.lsn))
+                .is_some_and(|it| (it.stripe, it.applied) != (map.stripe, map.lsn))
             {
                 return Err(FillError::Malformed("a snapshot whose volume or LSN differs here"));
             }
@@ -248,11 +248,11 @@ impl FillHandler<'_> {
         let since = opened.maps.since;
         match plan.base {
             Base::Head => {}
-            Base::Rewound(base) => store.replace_head(replica.volume, base, since),
-            Base::Staging(base) => store.add_staging(replica.volume, base),
+            Base::Rewound(base) => store.replace_head(replica.stripe, base, since),
+            Base::Staging(base) => store.add_staging(replica.stripe, base),
         }
         if since > replica.log.applied() && !matches!(plan.base, Base::Staging(_)) {
-            store.cross_revert(replica.volume, plan.above, since);
+            store.cross_revert(replica.stripe, plan.above, since);
             replica.raise_fetched(plan.frozen.map_or(opened.applied, |map| map.lsn), store);
             replica.skips_to = since;
             self.fills.note_unsaved();
@@ -286,7 +286,7 @@ impl FillHandler<'_> {
         };
         let map = map.filter(|map| is_staged || replica.fetched <= map.lsn).ok_or(Refusal::Full)?;
         let head =
-            if is_staged { MapId::Staging(replica.volume) } else { MapId::Head(replica.volume) };
+            if is_staged { MapId::Staging(replica.stripe) } else { MapId::Head(replica.stripe) };
         if store.parent_lsn(head) >= map.lsn {
             return Err(FillError::Malformed("a snapshot that is not newer than its parent"));
         }

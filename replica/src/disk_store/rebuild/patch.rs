@@ -65,9 +65,9 @@ impl FillHandler<'_> {
 
     /// Whether a patch may overwrite the slot of the record `here`.
     pub(super) fn fits_in_place(&self, map: MapId, copy: &SlotCopy, here: MapRecord) -> bool {
-        let (MapId::Head(volume), store) = (map, &self.storage.store) else { return false };
+        let (MapId::Head(stripe), store) = (map, &self.storage.store) else { return false };
         let new = record_of(store.family(map), copy, None, None);
-        (store.is_writable(volume, &here) || mutant::active(Mutant::SharedSlotPatched))
+        (store.is_writable(stripe, &here) || mutant::active(Mutant::SharedSlotPatched))
             && here.redirects.mask() == 0
             && bits(copy.mask & here.mask).all(|i| new.crcs[i] != here.crcs[i])
     }

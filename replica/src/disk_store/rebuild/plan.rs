@@ -47,7 +47,7 @@ pub(super) fn needed<'a>(
     let (maps, applied) = (&opened.maps, replica.log.applied());
     // The number of children that belong to this volume.
     let mut children = vec![0; maps.frozen.len()];
-    let own = maps.frozen.iter().filter(|map| map.volume == replica.volume);
+    let own = maps.frozen.iter().filter(|map| map.stripe == replica.stripe);
     for parent in own.map(|map| map.parent).chain([maps.parent]).flatten() {
         children[parent as usize] += 1;
     }
@@ -56,7 +56,7 @@ pub(super) fn needed<'a>(
     // A new replica fetches the fork points, which clones share. Fetching a fork point that is
     // older than a map on this disk would store their common data twice.
     let is_new_fork = |map: &FrozenMap| applied == Lsn::ZERO && map.lsn >= newest_held;
-    let is_needed = |(at, map): &(usize, &FrozenMap)| match map.volume == replica.volume {
+    let is_needed = |(at, map): &(usize, &FrozenMap)| match map.stripe == replica.stripe {
         // A deleted snapshot is needed only so that its children share it.
         true => map.label.is_some() || map.lsn > applied && children[*at] > 1 || is_new_fork(map),
         false => is_new_fork(map),
@@ -68,7 +68,7 @@ pub(super) fn needed<'a>(
 /// A range of LSNs without a revert. Every state in it is an ancestor of the state at its end.
 #[derive(Clone, Copy)]
 pub(super) struct Branch {
-    pub(super) volume: StripeId,
+    pub(super) stripe: StripeId,
     pub(super) history: HistoryId,
     since: Lsn,
     lsn: Lsn,
@@ -76,7 +76,7 @@ pub(super) struct Branch {
 
 impl Branch {
     fn of(map: &FrozenMap) -> Self {
-        Self { volume: map.volume, history: map.history, since: map.since, lsn: map.lsn }
+        Self { stripe: map.stripe, history: map.history, since: map.since, lsn: map.lsn }
     }
 
     pub(super) fn contains(self, lsn: Lsn) -> bool {
@@ -137,7 +137,7 @@ impl<'a, 'b> Planner<'a, 'b> {
     /// Whether a map's LSNs are those of the replica's log. A snapshot from before a `volume recover`
     /// may lie beyond the point at which the new history began.
     fn is_own(&self, map: &FrozenMap) -> bool {
-        map.volume == self.replica.volume
+        map.stripe == self.replica.stripe
             && (map.history == self.replica.history
                 || self.ancestors(None).any(|it| it.id == map.id))
     }
@@ -147,10 +147,10 @@ impl<'a, 'b> Planner<'a, 'b> {
     fn head_as_base(&self, target: Target<'a>) -> Option<Lsn> {
         let (replica, store) = (self.replica, self.store);
         let base = match replica.is_crossing() {
-            true => store.volume(replica.volume)?.base?,
+            true => store.volume(replica.stripe)?.base?,
             false => replica.log.applied(),
         };
-        let complete = base.max(store.parent_lsn(replica.volume));
+        let complete = base.max(store.parent_lsn(replica.stripe));
         let newest = complete.max(replica.fetched);
         // Another source may have applied more of the head's branch than this one.
         let is_ahead = |lsn: Lsn| target.is_none() && lsn > self.opened.applied;
@@ -178,16 +178,16 @@ impl<'a, 'b> Planner<'a, 'b> {
 
     /// Iterates over the branches that `target` is known to descend from. They may overlap.
     pub(super) fn branches(&self, target: Target<'a>) -> impl Iterator<Item = Branch> {
-        let (volume, maps) = (self.replica.volume, &*self.opened.maps);
+        let (stripe, maps) = (self.replica.stripe, &*self.opened.maps);
         let head = Branch {
-            volume,
+            stripe,
             history: self.replica.history,
             since: maps.since,
             lsn: self.opened.applied,
         };
         let listed = [target.map_or(head, Branch::of)].into_iter();
         listed.chain(self.ancestors(target).map(Branch::of)).flat_map(move |branch| {
-            let reverts = if branch.volume == volume { &maps.reverts[..] } else { &[] };
+            let reverts = if branch.stripe == stripe { &maps.reverts[..] } else { &[] };
             let earlier = Revert::chain(reverts, branch.since).map(move |it| Branch {
                 since: it.since,
                 lsn: it.to,
@@ -207,9 +207,9 @@ impl<'a, 'b> Planner<'a, 'b> {
                 .then_some((state.applied, id))
         };
         let mut best = self.ancestors(target).find_map(|map| usable(map.id));
-        for Branch { volume, history, since, lsn } in self.branches(target) {
+        for Branch { stripe, history, since, lsn } in self.branches(target) {
             if best.is_none_or(|(best, _)| best < lsn) {
-                best = best.max(store.newest_frozen(volume, history, since..=lsn).and_then(usable));
+                best = best.max(store.newest_frozen(stripe, history, since..=lsn).and_then(usable));
             }
         }
         best

@@ -44,7 +44,7 @@ impl FillHandler<'_> {
 /// Returns the record that replaces `old`. Kept blocks keep their checksums, so that damage to them
 /// stays detectable.
 pub(super) fn record_of(
-    volume: StripeId,
+    stripe: StripeId,
     copy: &SlotCopy,
     old: Option<MapRecord>,
     phys: Option<PhysSlot>,
@@ -56,7 +56,7 @@ pub(super) fn record_of(
     let present = (0..SLOT_BLOCKS).filter(|i| copy.mask & (1 << i) != 0);
     for (i, crc) in present.zip(&copy.crcs) {
         let block = BlockNo::new(copy.slot.first_block().get() + i as u64);
-        crcs[i] = bound_crc(*crc, volume, block);
+        crcs[i] = bound_crc(*crc, stripe, block);
     }
     MapRecord {
         phys,

@@ -221,8 +221,8 @@ impl Copier<'_> {
                 store.pin_frozen(id);
                 return Ok((MapId::Frozen(id), lsn));
             }
-            Some(SourceMap::Head { since }) => store.since(replica.volume) == since,
-            None => store.since(replica.volume) <= slots.above,
+            Some(SourceMap::Head { since }) => store.since(replica.stripe) == since,
+            None => store.since(replica.stripe) <= slots.above,
         };
         if replica.fetched > replica.log.applied() {
             return Err(Refusal::Behind { wanted: replica.fetched });
@@ -230,8 +230,8 @@ impl Copier<'_> {
         if !is_same_branch {
             return Err(replica.log.mismatch());
         }
-        let next = store.snapshot_after(replica.volume, slots.above);
-        Ok(next.map_or((replica.volume.into(), replica.log.floor()), |(id, lsn)| {
+        let next = store.snapshot_after(replica.stripe, slots.above);
+        Ok(next.map_or((replica.stripe.into(), replica.log.floor()), |(id, lsn)| {
             (MapId::Frozen(id), lsn)
         }))
     }

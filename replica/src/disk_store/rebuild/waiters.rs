@@ -163,7 +163,7 @@ impl ApplyWaitHandler<'_> {
                 epochs: replica.log.applied_epochs().collect(),
                 blocks: replica.log.blocks_at(replica.log.applied()),
                 commit: replica.log.settled(),
-                maps: self.store.source_maps(replica.volume, replica.log.applied()).into(),
+                maps: self.store.source_maps(replica.stripe, replica.log.applied()).into(),
             }),
         };
         Event::SourceOpened { tag, result }

@@ -84,14 +84,14 @@ impl FairShares {
     /// Records a volume's load, and returns the limit on its depth if it needs one.
     pub(super) fn report(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         load: ClientLoad,
         now_ms: u64,
     ) -> Option<u32> {
-        self.reports.insert(volume, Report { load, at_ms: now_ms });
+        self.reports.insert(stripe, Report { load, at_ms: now_ms });
         match self.lightest {
-            Some((lightest, _)) if lightest == volume => self.find_lightest(now_ms),
-            lightest => self.lightest = self.lighter(lightest, volume, load),
+            Some((lightest, _)) if lightest == stripe => self.find_lightest(now_ms),
+            lightest => self.lightest = self.lighter(lightest, stripe, load),
         }
         let share = self.lightest?.1.for_weight(load.weight.max(1));
         let is_over = u64::from(load.depth) * 100 > share.saturating_mul(TOLERANCE_PERCENT);
@@ -104,7 +104,7 @@ impl FairShares {
         if self.reports.len() < 2 || now_ms >= self.floor_reset_ms + PROBE_EVERY_MS {
             self.floor_reset_ms = now_ms;
         }
-        let lightest = self.lightest.and_then(|(volume, _)| self.reports.get(&volume));
+        let lightest = self.lightest.and_then(|(stripe, _)| self.reports.get(&stripe));
         let is_at_minimum = self.floor_raised == 0;
         let slowdown = lightest
             .map(|it| self.reference.compare(it.load.slowdown_percent.into(), is_at_minimum));
@@ -121,20 +121,20 @@ impl FairShares {
 
     fn find_lightest(&mut self, now_ms: u64) {
         let busy = self.reports.iter().filter(|(_, report)| now_ms < report.at_ms + BUSY_MS);
-        self.lightest = busy.fold(None, |best, (volume, it)| self.lighter(best, *volume, it.load));
+        self.lightest = busy.fold(None, |best, (stripe, it)| self.lighter(best, *stripe, it.load));
     }
 
     fn lighter(
         &self,
         best: Option<(StripeId, Allowance)>,
-        volume: StripeId,
+        stripe: StripeId,
         load: ClientLoad,
     ) -> Option<(StripeId, Allowance)> {
         let is_lighter = |it: &Allowance| best.is_none_or(|(_, best)| it.is_below(best));
         let beside_passes = self.apply_depth * u64::from(REQUEST_DEPTH) / APPLY_DEPTH_DIVISOR;
         let floor = (FLOOR.start() + self.floor_raised).max(beside_passes).min(*FLOOR.end());
         let allowance = Allowance::of(load, floor);
-        allowance.filter(is_lighter).map(|it| (volume, it)).or(best)
+        allowance.filter(is_lighter).map(|it| (stripe, it)).or(best)
     }
 
     /// Returns the mean slowdown of the volumes that have clients, each weighted by the part of the

@@ -68,24 +68,24 @@ pub(crate) fn perform(
         SnapshotOp::Delete { .. } => None,
         // A catch-up has fetched this snapshot, or has skipped it because it is deleted.
         SnapshotOp::Create { .. }
-            if lsn < replica.fetched || lsn <= store.parent_lsn(replica.volume) =>
+            if lsn < replica.fetched || lsn <= store.parent_lsn(replica.stripe) =>
         {
             None
         }
         _ if !store.can_add_map() => Some(give_up(replica, "the disk has too many snapshots")),
-        SnapshotOp::Create { .. } if !store.is_stored(replica.volume) => Some(Leading::Done),
+        SnapshotOp::Create { .. } if !store.is_stored(replica.stripe) => Some(Leading::Done),
         SnapshotOp::Create { id, label } => {
             let map = FrozenMap {
                 id: *id,
-                volume: replica.volume,
+                stripe: replica.stripe,
                 history: replica.history,
                 lsn,
-                since: store.since(replica.volume),
+                since: store.since(replica.stripe),
                 blocks: replica.log.blocks_at(lsn),
                 parent: None,
                 label: Some(label.to_vec()),
             };
-            store.freeze(replica.volume.into(), &map);
+            store.freeze(replica.stripe.into(), &map);
             None
         }
         SnapshotOp::Revert { id } => revert(replica, lsn, *id, store),
@@ -93,12 +93,12 @@ pub(crate) fn perform(
 }
 
 fn revert(replica: &Replica, lsn: Lsn, id: SnapshotId, store: &mut SlotStore) -> Option<Leading> {
-    if !store.is_listed(replica.volume, id) {
+    if !store.is_listed(replica.stripe, id) {
         return Some(give_up(replica, "it lacks the snapshot that the volume was reverted to"));
     }
     match store.prepare_fork(id) {
         Ok(()) => {
-            store.revert(replica.volume, id, lsn);
+            store.revert(replica.stripe, id, lsn);
             None
         }
         Err(NotReady::Loading) => Some(Leading::Waits),
@@ -113,6 +113,6 @@ fn revert(replica: &Replica, lsn: Lsn, id: SnapshotId, store: &mut SlotStore) ->
 }
 
 fn give_up(replica: &Replica, cause: &str) -> Leading {
-    tracing::error!(volume = %replica.volume, replica = %replica.id, "the replica must be rebuilt, because {cause}");
-    Leading::Lost(replica.volume)
+    tracing::error!(volume = %replica.stripe, replica = %replica.id, "the replica must be rebuilt, because {cause}");
+    Leading::Lost(replica.stripe)
 }

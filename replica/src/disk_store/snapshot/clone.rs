@@ -54,8 +54,8 @@ impl SnapshotHandler<'_> {
         if self.health.is_damaged() {
             return Err(damaged_log());
         }
-        if self.replicas.number(new.volume).is_some() {
-            return Err(DiskStoreError::VolumeExists(new.volume));
+        if self.replicas.number(new.stripe).is_some() {
+            return Err(DiskStoreError::VolumeExists(new.stripe));
         }
         let Some(snapshot) = self.storage.store.frozen_state(*origin) else {
             let mut logs = self.replicas.with_snapshot_ops().collect::<Vec<_>>().into_iter();
@@ -105,7 +105,7 @@ impl SnapshotHandler<'_> {
         }
         // Until the checkpoint, the replica rejects every call, because its WAL entries would
         // belong to no replica after a crash.
-        let replica = Replica::new(new.volume, new.replica, new.history, log, false);
+        let replica = Replica::new(new.stripe, new.replica, new.history, log, false);
         clone.added = Some(self.replicas.add(Replica {
             encrypted: new.encrypted,
             closing: true,

@@ -29,9 +29,9 @@ impl SnapshotHandler<'_> {
     pub(crate) fn preview(&mut self, task: &mut Preview, now_ms: u64) -> Result<Option<u64>, Stop> {
         let may_wait = now_ms < task.deadline_ms && !self.health.has_failed();
         let Some(measurement) = &mut task.measurement else {
-            for &(volume, snapshot) in &task.deletion.snapshots {
-                if self.replicas.serving(volume).is_ok() {
-                    self.listed(volume, snapshot)?;
+            for &(stripe, snapshot) in &task.deletion.snapshots {
+                if self.replicas.serving(stripe).is_ok() {
+                    self.listed(stripe, snapshot)?;
                 }
             }
             self.await_apply_if(may_wait && self.replicas.has_due_snapshot_ops())?;
@@ -48,8 +48,8 @@ impl SnapshotHandler<'_> {
     }
 
     /// Returns a replica's applied and last LSN.
-    fn log_ends(&self, volume: StripeId) -> Option<(Lsn, Lsn)> {
-        let log = &self.replicas.get(self.replicas.serving(volume).ok()?)?.log;
+    fn log_ends(&self, stripe: StripeId) -> Option<(Lsn, Lsn)> {
+        let log = &self.replicas.get(self.replicas.serving(stripe).ok()?)?.log;
         Some((log.applied(), log.last()))
     }
 

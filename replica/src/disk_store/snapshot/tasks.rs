@@ -45,7 +45,7 @@ pub(crate) enum SnapshotWork {
 #[derive(Debug)]
 struct SnapshotTask {
     tag: Tag,
-    volume: StripeId,
+    stripe: StripeId,
     work: SnapshotWork,
     changed: Vec<SlotNo>,
     masks: Vec<BlockMask>,
@@ -137,10 +137,10 @@ pub(crate) struct SnapshotHandler<'a> {
 }
 
 impl SnapshotHandler<'_> {
-    pub(crate) fn take(&mut self, tag: Tag, volume: StripeId, work: SnapshotWork) {
+    pub(crate) fn take(&mut self, tag: Tag, stripe: StripeId, work: SnapshotWork) {
         let task = SnapshotTask {
             tag,
-            volume,
+            stripe,
             work,
             changed: Vec::new(),
             masks: Vec::new(),
@@ -159,7 +159,7 @@ impl SnapshotHandler<'_> {
         (self.tasks.has_more, self.tasks.awaits_record) = (false, false);
         self.tasks.awaits_writes = false;
         for query in &self.tasks.queries {
-            self.replicas.end_hold(query.volume);
+            self.replicas.end_hold(query.stripe);
         }
         let (mut tasks, mut handoffs) = (std::mem::take(&mut self.tasks.tasks), Vec::new());
         // Serialize repairs of the same block number. Snapshots share slots, so they may write to
@@ -210,11 +210,11 @@ impl SnapshotHandler<'_> {
     /// Succeeds once the replica has the snapshot in its store.
     pub(crate) fn listed(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         snapshot: SnapshotId,
     ) -> Result<ReplicaNo, Stop> {
-        let replica_no = self.replicas.find_trusted(self.health, volume)?;
-        if self.storage.store.is_listed(volume, snapshot) {
+        let replica_no = self.replicas.find_trusted(self.health, stripe)?;
+        if self.storage.store.is_listed(stripe, snapshot) {
             return Ok(replica_no);
         }
         if self.health.has_failed() {
@@ -243,7 +243,7 @@ impl SnapshotHandler<'_> {
                 return bytes.map(|bytes| Some(SnapshotReply::Usage(bytes))).ok_or(Stop::Waits);
             }
             SnapshotWork::HeadDigest { at, from, count } => {
-                let replica_no = self.replicas.find_trusted(self.health, task.volume)?;
+                let replica_no = self.replicas.find_trusted(self.health, task.stripe)?;
                 let replica = self.replicas.get_mut(replica_no).ok_or(Refusal::Unknown)?;
                 // The index does not reflect an unapplied revert. Wait until a pass has applied it,
                 // and raise any hold that would prevent that.
@@ -261,7 +261,7 @@ impl SnapshotHandler<'_> {
                 return Ok(None);
             }
             SnapshotWork::Digest { snapshot, above, from, count } => {
-                let replica_no = self.listed(task.volume, *snapshot)?;
+                let replica_no = self.listed(task.stripe, *snapshot)?;
                 handoffs.push(Handoff::Digest(
                     task.tag,
                     replica_no,
@@ -273,7 +273,7 @@ impl SnapshotHandler<'_> {
         match request {
             SnapshotRequest::Changes { base, target, from } => {
                 for snapshot in base.iter().chain([&*target]) {
-                    self.listed(task.volume, *snapshot)?;
+                    self.listed(task.stripe, *snapshot)?;
                 }
                 for _ in 0..LEAVES_PER_TURN {
                     let next = match from.get() < MAP_SLOTS_MAX {
@@ -296,8 +296,8 @@ impl SnapshotHandler<'_> {
                 }
             }
             SnapshotRequest::ChangedBlocks { base, target, slots } => {
-                self.listed(task.volume, *base)?;
-                self.listed(task.volume, *target)?;
+                self.listed(task.stripe, *base)?;
+                self.listed(task.stripe, *target)?;
                 for &slot in slots.iter().skip(task.masks.len()).take(LEAVES_PER_TURN) {
                     task.masks.push(match slot.get() < MAP_SLOTS_MAX {
                         true => {
@@ -312,18 +312,18 @@ impl SnapshotHandler<'_> {
                 }
             }
             SnapshotRequest::Usage { snapshot } => {
-                self.listed(task.volume, *snapshot)?;
-                let snapshots = vec![(task.volume, *snapshot)];
+                self.listed(task.stripe, *snapshot)?;
+                let snapshots = vec![(task.stripe, *snapshot)];
                 let deletion = Deletion { snapshots, ..Deletion::default() };
                 task.work = SnapshotWork::Preview(Preview::new(deletion, now_ms));
             }
             SnapshotRequest::ReadBlock { snapshot, block } => {
-                self.listed(task.volume, *snapshot)?;
+                self.listed(task.stripe, *snapshot)?;
                 task.in_flight = Some((*block, self.start_io(number, *snapshot, *block, None)?));
                 return Err(Stop::Waits);
             }
             SnapshotRequest::RepairBlock { snapshot, block, data } => {
-                self.listed(task.volume, *snapshot)?;
+                self.listed(task.stripe, *snapshot)?;
                 if self.health.has_failed() {
                     return Err(Refusal::DiskFailed.into());
                 }
@@ -331,7 +331,7 @@ impl SnapshotHandler<'_> {
                     && let Err(NotReady::Unreadable(Unreadable::Damaged)) =
                         self.storage.store.frozen_record(*snapshot, block.slot())
                 {
-                    handoffs.push(Handoff::Damaged(task.volume));
+                    handoffs.push(Handoff::Damaged(task.stripe));
                 }
                 task.in_flight =
                     Some((*block, self.start_io(number, *snapshot, *block, Some(data))?));

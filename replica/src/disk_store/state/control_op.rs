@@ -44,12 +44,12 @@ impl ControlOp {
             }
             ControlKind::History(epoch, history) => EntryBody::History { epoch, history },
             ControlKind::Create => EntryBody::Create {
-                volume: replica.volume,
+                stripe: replica.stripe,
                 history: replica.history,
                 blocks: replica.log.blocks(),
                 encrypted: replica.encrypted,
             },
-            ControlKind::Delete => EntryBody::Delete { volume: replica.volume },
+            ControlKind::Delete => EntryBody::Delete { stripe: replica.stripe },
         };
         Some(EntryMeta::new(replica.id, body))
     }

@@ -70,8 +70,8 @@ impl Earmarks {
         !self.claims.is_empty()
     }
 
-    pub(crate) fn covers(&self, volume: StripeId) -> bool {
-        self.owed.contains_key(&volume)
+    pub(crate) fn covers(&self, stripe: StripeId) -> bool {
+        self.owed.contains_key(&stripe)
     }
 
     /// Whether a reserved replica has the marker of a revert. No claim precedes that snapshot, so it
@@ -79,19 +79,19 @@ impl Earmarks {
     pub(crate) fn awaits_revert(&self, replicas: &ReplicaTable, store: &SlotStore) -> bool {
         let striped = self.owed.keys().filter(|it| it.place().count > 1);
         striped.filter_map(|it| replicas.get(replicas.number(*it)?)).any(|replica| {
-            let held = store.snapshots(replica.volume, replica.log.applied());
+            let held = store.snapshots(replica.stripe, replica.log.applied());
             held.iter().any(|it| it.label.first() == Some(&REVERT_MARKER_VERSION))
                 // The marker counts before it is applied, and until the collector has freed it.
                 || replica.snapshot_ops.last_barrier().is_some()
-                || store.has_uncollected(replica.volume, &[REVERT_MARKER_VERSION])
+                || store.has_uncollected(replica.stripe, &[REVERT_MARKER_VERSION])
         })
     }
 
     /// Replaces the reservations, which ends the claims that they fulfil.
     pub(crate) fn set_sizes(&mut self, sizes: BTreeMap<StripeId, u64>) {
-        self.claims.retain(|(volume, purpose), claim| {
+        self.claims.retain(|(stripe, purpose), claim| {
             *purpose == ClaimPurpose::Snapshot
-                || sizes.get(volume).is_none_or(|it| *it < claim.slots)
+                || sizes.get(stripe).is_none_or(|it| *it < claim.slots)
         });
         self.sizes = sizes;
     }
@@ -113,20 +113,20 @@ impl Earmarks {
     /// Recomputes what each replica is owed.
     pub(crate) fn count(&mut self, replicas: &ReplicaTable, store: &SlotStore) {
         self.owed.clone_from(&self.sizes);
-        for ((volume, _), claim) in &self.claims {
-            let slots = self.owed.entry(*volume).or_default();
+        for ((stripe, _), claim) in &self.claims {
+            let slots = self.owed.entry(*stripe).or_default();
             *slots = claim.slots.max(*slots);
         }
         let margin = match self.total_owed() {
             0 => 0,
             slots => (MARGIN_SLOTS_MIN + slots / 8).min(MARGIN_SLOTS_MAX),
         };
-        for (volume, slots) in &mut self.owed {
-            let replica = replicas.number(*volume).and_then(|it| replicas.get(it));
-            let will_share = self.claims.contains_key(&(*volume, ClaimPurpose::Snapshot))
+        for (stripe, slots) in &mut self.owed {
+            let replica = replicas.number(*stripe).and_then(|it| replicas.get(it));
+            let will_share = self.claims.contains_key(&(*stripe, ClaimPurpose::Snapshot))
                 || replica.is_some_and(|it| it.snapshot_ops.last_barrier().is_some());
             if !will_share {
-                *slots = slots.saturating_sub(store.writable_slots(*volume));
+                *slots = slots.saturating_sub(store.writable_slots(*stripe));
             }
         }
         self.wanted = self.total_owed() + margin;

@@ -30,7 +30,7 @@ pub(crate) struct ReplicaNo(pub(crate) u32);
 /// The in-memory state of a replica.
 #[derive(Debug)]
 pub(crate) struct Replica {
-    pub(crate) volume: StripeId,
+    pub(crate) stripe: StripeId,
     pub(crate) id: ReplicaId,
     pub(crate) history: HistoryId,
     /// Whether the replica's blocks have authentication metadata.
@@ -78,14 +78,14 @@ pub(crate) struct Replica {
 
 impl Replica {
     pub(crate) fn new(
-        volume: StripeId,
+        stripe: StripeId,
         id: ReplicaId,
         history: HistoryId,
         log: ReplicaLog,
         created: bool,
     ) -> Self {
         Self {
-            volume,
+            stripe,
             id,
             history,
             encrypted: false,
@@ -159,7 +159,7 @@ impl Replica {
 
     pub(crate) fn report(&self) -> crate::disk_store::VolumeReport {
         crate::disk_store::VolumeReport {
-            volume: self.volume,
+            stripe: self.stripe,
             replica: self.id,
             history: self.history,
             blocks: self.log.blocks(),
@@ -183,7 +183,7 @@ impl Replica {
     pub(crate) fn next_ack(&mut self) -> Option<Ack> {
         let stream = self.log.stream()?;
         let ack = Ack {
-            volume: self.volume,
+            stripe: self.stripe,
             epoch: self.log.promised(),
             session: stream.session,
             durable_lsn: self.log.durable().min(stream.matched),

@@ -71,7 +71,7 @@ impl ReplicaTable {
 
     pub(crate) fn add(&mut self, replica: Replica) -> ReplicaNo {
         let replica_no = ReplicaNo(self.all.0.len() as u32);
-        self.by_id.insert(replica.volume, replica_no);
+        self.by_id.insert(replica.stripe, replica_no);
         self.all.0.push(Some(Box::new(replica)));
         replica_no
     }
@@ -84,13 +84,13 @@ impl ReplicaTable {
         self.all.get_mut(replica_no)
     }
 
-    pub(crate) fn number(&self, volume: StripeId) -> Option<ReplicaNo> {
-        self.by_id.get(&volume).copied()
+    pub(crate) fn number(&self, stripe: StripeId) -> Option<ReplicaNo> {
+        self.by_id.get(&stripe).copied()
     }
 
     /// The replica of `volume`, unless there is none or it is being deleted.
-    pub(crate) fn serving(&self, volume: StripeId) -> Result<ReplicaNo, Refusal> {
-        let replica_no = self.number(volume).ok_or(Refusal::Unknown)?;
+    pub(crate) fn serving(&self, stripe: StripeId) -> Result<ReplicaNo, Refusal> {
+        let replica_no = self.number(stripe).ok_or(Refusal::Unknown)?;
         self.get(replica_no)
             .filter(|replica| !replica.closing)
             .map(|_| replica_no)
@@ -128,9 +128,9 @@ impl ReplicaTable {
     pub(crate) fn find_trusted(
         &self,
         health: &DiskStoreHealth,
-        volume: StripeId,
+        stripe: StripeId,
     ) -> Result<ReplicaNo, Refusal> {
-        let replica_no = self.serving(volume)?;
+        let replica_no = self.serving(stripe)?;
         match self.get(replica_no) {
             Some(replica) if replica.suspect || health.is_damaged() => Err(Refusal::Suspect),
             Some(replica) if !replica.created => Err(Refusal::Unknown),
@@ -386,9 +386,9 @@ impl ReplicaTable {
             if let Some(stream) = replica.log.stream()
                 && replica.log.durable() < replica.log.last()
             {
-                let (volume, session) = (replica.volume, stream.session);
+                let (stripe, session) = (replica.stripe, stream.session);
                 let refusal = Refusal::DiskFailed;
-                out.emit(Event::Refused { volume, session, refusal });
+                out.emit(Event::Refused { stripe, session, refusal });
             }
         }
     }
@@ -432,7 +432,7 @@ impl ReplicaTable {
             *left -= 1;
             let Some((_, record)) = replica.log.pop_applied() else { break };
             if let LogOp::Snapshot(SnapshotOp::Delete { id }) = &record.op {
-                self.deleted_snapshots.push((replica.volume, *id));
+                self.deleted_snapshots.push((replica.stripe, *id));
             }
             self.totals.remove(&mut replica.totals, &record, true);
             *charge += record.op.charge();
@@ -444,8 +444,8 @@ impl ReplicaTable {
     /// Completes the snapshot records that have left the logs. Call this in the same turn as
     /// [`Self::trim_log`].
     pub(crate) fn finish_snapshot_ops(&mut self, storage: &mut Storage) {
-        for (volume, id) in self.deleted_snapshots.drain(..) {
-            storage.store.delete_snapshot(volume, id);
+        for (stripe, id) in self.deleted_snapshots.drain(..) {
+            storage.store.delete_snapshot(stripe, id);
         }
         self.with_snapshot_ops.retain(|replica_no| {
             let Some(replica) = self.all.get_mut(*replica_no) else { return false };
@@ -487,7 +487,7 @@ impl ReplicaTable {
         space: &mut SlotReservations,
     ) -> Option<StripeId> {
         let mut replica = self.all.0.get_mut(replica_no.0 as usize)?.take()?;
-        self.by_id.remove(&replica.volume);
+        self.by_id.remove(&replica.stripe);
         let Some(entry) = replica.deleted else {
             unreachable!("the replica's deletion was logged")
         };
@@ -499,7 +499,7 @@ impl ReplicaTable {
         space.release_all(&replica.index);
         space.forget_pages(replica.snapshot_ops.keep(Lsn::ZERO, Lsn::ZERO));
         replica.index.clear(&mut self.nodes);
-        Some(replica.volume)
+        Some(replica.stripe)
     }
 }
 
@@ -521,12 +521,12 @@ impl Replica {
         op: &LogOp,
     ) {
         if let LogOp::Snapshot(op) = op {
-            let pages = super::snapshot_ops::pages_shared_by(op, self.volume, &storage.store);
+            let pages = super::snapshot_ops::pages_shared_by(op, self.stripe, &storage.store);
             self.snapshot_ops.push(lsn, op, pages);
             storage.space.expect_pages(pages);
             if self.snapshot_ops.last_barrier() == Some(lsn) {
                 // From here on, the barrier itself keeps the slots earmarked.
-                storage.earmarks.release((self.volume, super::earmarks::ClaimPurpose::Snapshot));
+                storage.earmarks.release((self.stripe, super::earmarks::ClaimPurpose::Snapshot));
             }
             storage.store.enable_snapshots();
         }
@@ -548,7 +548,7 @@ impl Replica {
                     false => {
                         entry.reserved > 0
                             || entry.writes > 1
-                            || storage.store.is_known_writable(self.volume, slot)
+                            || storage.store.is_known_writable(self.stripe, slot)
                     }
                 };
             if !has_phys {

@@ -68,12 +68,12 @@ impl PendingOps {
 }
 
 /// Returns the number of pages that a record makes shared, with one for its catalogue page.
-pub(crate) fn pages_shared_by(op: &SnapshotOp, volume: StripeId, store: &SlotStore) -> u64 {
+pub(crate) fn pages_shared_by(op: &SnapshotOp, stripe: StripeId, store: &SlotStore) -> u64 {
     match op {
         SnapshotOp::Delete { .. } => 0,
         SnapshotOp::Revert { id } if store.has_map(MapId::Frozen(*id)) => {
             1 + store.page_count(MapId::Frozen(*id))
         }
-        SnapshotOp::Create { .. } | SnapshotOp::Revert { .. } => 1 + store.page_count(volume),
+        SnapshotOp::Create { .. } | SnapshotOp::Revert { .. } => 1 + store.page_count(stripe),
     }
 }

@@ -86,7 +86,7 @@ impl Storage {
         let Some(replica) = replicas.get(replica_no) else {
             unreachable!("the caller just looked up the volume")
         };
-        self.wait_for_map_leaf(replica.volume.into(), slot, waiter);
+        self.wait_for_map_leaf(replica.stripe.into(), slot, waiter);
     }
 
     /// Like [`Self::wait_for_leaf`], for any map.
@@ -108,7 +108,7 @@ impl Storage {
     /// Like [`Self::unclaimed`], but includes the earmarked slots if `map` may take them.
     pub(crate) fn unclaimed_for(&self, map: MapId) -> u64 {
         match map {
-            MapId::Head(volume) if self.earmarks.covers(volume) => {
+            MapId::Head(stripe) if self.earmarks.covers(stripe) => {
                 self.available_or_earmarked().saturating_sub(self.claimed())
             }
             _ => self.unclaimed(),
@@ -209,7 +209,7 @@ impl Storage {
             let Some(replica) = replicas.get(replica_no) else { continue };
             let reserved = replica.index.slots().filter(|(_, entry)| entry.reserved > 0);
             let (id, reserved): (_, Vec<SlotNo>) =
-                (replica.volume, reserved.map(|(slot, _)| slot).collect());
+                (replica.stripe, reserved.map(|(slot, _)| slot).collect());
             for slot in reserved {
                 match self.store.lookup(id, slot) {
                     MapLookup::Record(map) if self.store.is_writable(id, &map) => {

@@ -34,7 +34,7 @@ fn a_new_volume_reads_as_zeroes_and_survives_a_restart() {
     let volumes = rig.disk_store.volumes();
     assert_eq!(volumes.len(), 1);
     assert_eq!(
-        (volumes[0].volume, volumes[0].blocks, volumes[0].promised.get()),
+        (volumes[0].stripe, volumes[0].blocks, volumes[0].promised.get()),
         (VOLUME, 4096, 1)
     );
 }
@@ -162,7 +162,7 @@ fn mismatched_appends_are_refused_and_change_nothing() {
     let mismatch = Refusal::Mismatch { last: Lsn::new(2), last_epoch: Epoch::new(1) };
     let fenced = Refusal::Fenced { promised: Epoch::new(1) };
     let next = |epoch| append_of((2, 1), epoch, vec![record(3, 1)]);
-    let (volume, history, held) = (StripeId::from_u128(99), HistoryId::from_u128(1), history());
+    let (stripe, history, held) = (StripeId::from_u128(99), HistoryId::from_u128(1), history());
     let cases = [
         ("a gap", append_of((3, 1), 1, vec![record(4, 1)]), mismatch),
         ("another epoch before", append_of((2, 0), 1, vec![record(3, 1)]), mismatch),
@@ -171,7 +171,7 @@ fn mismatched_appends_are_refused_and_change_nothing() {
         ("an old engine", next(0), fenced),
         ("one that was not promised", next(2), fenced),
         ("another history", Append { history, ..next(1) }, Refusal::History { held }),
-        ("another volume", Append { volume, ..next(1) }, Refusal::Unknown),
+        ("another volume", Append { stripe, ..next(1) }, Refusal::Unknown),
     ];
     for (what, append, refusal) in cases {
         rig.disk_store.append(append);
@@ -594,9 +594,9 @@ fn a_disk_reports_the_space_of_each_replica() {
     let mut rig = TestStore::new(6);
     let other = StripeId::from_u128(6);
     let empty = rig.disk_store.disk_space();
-    for (volume, slots) in [(VOLUME, 192), (other, 64)] {
-        rig.create(volume, 1 << 14);
-        let mut writer = Writer::start(&mut rig, volume, 1);
+    for (stripe, slots) in [(VOLUME, 192), (other, 64)] {
+        rig.create(stripe, 1 << 14);
+        let mut writer = Writer::start(&mut rig, stripe, 1);
         for slot in 0..slots {
             writer.write(&mut rig, slot * 16, 16, slot);
         }
@@ -652,9 +652,9 @@ fn a_deletion_logged_behind_the_barrier_is_not_in_that_checkpoint() {
 #[test]
 fn the_status_of_a_fragmented_range_is_capped_at_the_extent_limit() {
     let (mut rig, _) = start();
-    let volume = StripeId::from_u128(6);
-    rig.create(volume, 9000);
-    let mut writer = Writer::start(&mut rig, volume, 1);
+    let stripe = StripeId::from_u128(6);
+    rig.create(stripe, 9000);
+    let mut writer = Writer::start(&mut rig, stripe, 1);
     let pool = BufPool::new(0);
     let blocks: Vec<u64> = (0..4500).map(|i| 2 * i).collect();
     for batch in blocks.chunks(40) {
@@ -662,10 +662,10 @@ fn the_status_of_a_fragmented_range_is_capped_at_the_extent_limit() {
         writer.append(&mut rig, ops);
         writer.apply_all(&mut rig);
     }
-    let extents = rig.status(volume, 1, 0, range(0, 9000));
+    let extents = rig.status(stripe, 1, 0, range(0, 9000));
     assert_eq!(extents.len(), EXTENTS_MAX);
     assert!(extents.iter().enumerate().all(|(i, extent)| *extent == (1, i % 2 == 0)));
-    let rest = rig.status(volume, 1, 0, range(EXTENTS_MAX as u64, 9000 - EXTENTS_MAX as u64));
+    let rest = rig.status(stripe, 1, 0, range(EXTENTS_MAX as u64, 9000 - EXTENTS_MAX as u64));
     assert_eq!(rest.len(), 9000 - EXTENTS_MAX);
 }
 

@@ -171,7 +171,7 @@ fn a_punched_slot_that_the_log_still_names_is_not_counted_as_space() {
     let (writer, rig) = (&mut subjects[0][0].writer, &mut drive.parts[0]);
     rig.settle();
     let last = writer.write(rig, 0, 16, 7);
-    rig.acked(writer.volume, last);
+    rig.acked(writer.stripe, last);
     let fresh =
         rig.disk_store.replicas.iter().flat_map(|it| it.log.records()).find_map(|(_, record)| {
             match &record.op {
@@ -179,8 +179,8 @@ fn a_punched_slot_that_the_log_still_names_is_not_counted_as_space() {
                 _ => None,
             }
         });
-    rig.fence(writer.volume, writer.epoch + 1).unwrap();
-    rig.truncate(writer.volume, writer.epoch + 1, last - 1).unwrap();
+    rig.fence(writer.stripe, writer.epoch + 1).unwrap();
+    rig.truncate(writer.stripe, writer.epoch + 1, last - 1).unwrap();
     drive.crash();
 
     let rig = &mut drive.parts[0];

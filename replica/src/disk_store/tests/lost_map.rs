@@ -10,9 +10,9 @@ const OTHER: StripeId = StripeId::from_u128(6);
 /// Creates two volumes with one applied block each.
 fn written(seed: u64) -> TestStore {
     let mut rig = TestStore::new(seed);
-    for (volume, value) in [(VOLUME, 101), (OTHER, 201)] {
-        rig.create(volume, 4096);
-        let mut writer = Writer::start(&mut rig, volume, 1);
+    for (stripe, value) in [(VOLUME, 101), (OTHER, 201)] {
+        rig.create(stripe, 4096);
+        let mut writer = Writer::start(&mut rig, stripe, 1);
         writer.commit_write(&mut rig, 1, 1, value);
     }
     rig.drain();
@@ -20,8 +20,8 @@ fn written(seed: u64) -> TestStore {
 }
 
 /// Whether a page is a leaf of that volume's map (docs/format/store.md).
-fn is_map_of(volume: StripeId, page: &[u8]) -> bool {
-    page[..4] == *b"HFPG" && page[6..8] == [3, 0] && page[16..32] == volume.to_bytes()
+fn is_map_of(stripe: StripeId, page: &[u8]) -> bool {
+    page[..4] == *b"HFPG" && page[6..8] == [3, 0] && page[16..32] == stripe.to_bytes()
 }
 
 #[test]

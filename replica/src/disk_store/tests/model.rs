@@ -124,9 +124,9 @@ impl Test {
     }
 
     fn create(&mut self) {
-        let volume = StripeId::from_u128(self.next_volume);
+        let stripe = StripeId::from_u128(self.next_volume);
         self.next_volume += 1;
-        let writer = Writer::create(&mut self.rig, volume, BLOCKS);
+        let writer = Writer::create(&mut self.rig, stripe, BLOCKS);
         self.volumes.push(Volume { writer, log: Vec::new(), acked: 0, commit: 0 });
     }
 
@@ -189,7 +189,7 @@ impl Test {
         if !self.rng.one_in(4) {
             return false;
         }
-        let id = self.volumes[at].writer.volume;
+        let id = self.volumes[at].writer.stripe;
         let mut granted = Vec::new();
         for op in ops {
             let Op::Write(range, _) = op else { continue };
@@ -218,9 +218,9 @@ impl Test {
     fn commit(&mut self) {
         let at = self.some_volume();
         let volume = &mut self.volumes[at];
-        volume.acked = volume.acked.max(self.rig.acked_lsn(volume.writer.volume));
+        volume.acked = volume.acked.max(self.rig.acked_lsn(volume.writer.stripe));
         volume.commit += self.rng.below(volume.acked - volume.commit + 1);
-        self.rig.disk_store.advance_commit(volume.writer.volume, Lsn::new(volume.commit));
+        self.rig.disk_store.advance_commit(volume.writer.stripe, Lsn::new(volume.commit));
     }
 
     fn start_read(&mut self) {
@@ -230,7 +230,7 @@ impl Test {
         let volume = &self.volumes[at];
         let lsn = volume.commit - self.rng.below(volume.commit.min(3) + 1);
         let epoch = Epoch::new(volume.writer.epoch);
-        self.rig.disk_store.read(tag, volume.writer.volume, epoch, Lsn::new(lsn), range);
+        self.rig.disk_store.read(tag, volume.writer.stripe, epoch, Lsn::new(lsn), range);
         self.reads.push(Read { tag, volume: at, at: lsn, range });
     }
 
@@ -259,7 +259,7 @@ impl Test {
             }
         }
         for report in self.rig.disk_store.volumes() {
-            let volume = self.volumes.iter().find(|v| v.writer.volume == report.volume).unwrap();
+            let volume = self.volumes.iter().find(|v| v.writer.stripe == report.stripe).unwrap();
             assert!(
                 report.applied_lsn.get() <= volume.commit,
                 "I7: only committed records are applied"
@@ -282,7 +282,7 @@ impl Test {
     fn take_over(&mut self, at: usize, truncate: bool) {
         self.wait_for_reads();
         let volume = &mut self.volumes[at];
-        let id = volume.writer.volume;
+        let id = volume.writer.stripe;
         let epoch = volume.writer.epoch + 1;
         let promise = self.rig.fence(id, epoch).unwrap();
         volume.acked = volume.acked.max(self.rig.acked_lsn(id));
@@ -315,7 +315,7 @@ impl Test {
         }
         let last_epoch = volume.log.last().map_or(0, |(epoch, _)| *epoch);
         volume.writer =
-            Writer { volume: id, epoch, session: 1, last: keep, last_epoch, commit: volume.commit };
+            Writer { stripe: id, epoch, session: 1, last: keep, last_epoch, commit: volume.commit };
         volume.log.push((epoch, Op::Other));
         volume.writer.append(&mut self.rig, vec![RecordOp::EpochStart]);
         self.rig.acked(id, keep + 1);
@@ -329,7 +329,7 @@ impl Test {
         let at = self.some_volume();
         let tag = self.rig.tag();
         let volume = &mut self.volumes[at];
-        let id = volume.writer.volume;
+        let id = volume.writer.stripe;
         match self.rng.below(8) {
             0 => self.rig.disk_store.delete_volume(tag, id),
             1 | 2 => {
@@ -338,7 +338,7 @@ impl Test {
                 self.rig.disk_store.fence(
                     tag,
                     &Fence {
-                        volume: id,
+                        stripe: id,
                         history: history(),
                         epoch,
                         node: holdfast_types::NodeId::from_u128(1),
@@ -353,7 +353,7 @@ impl Test {
                 volume.acked = volume.acked.min(keep);
                 self.rig.acks.remove(&id);
                 let (epoch, last) = (Epoch::new(volume.writer.epoch), Lsn::new(keep));
-                self.rig.disk_store.truncate(tag, &Truncate { volume: id, epoch, last });
+                self.rig.disk_store.truncate(tag, &Truncate { stripe: id, epoch, last });
             }
             _ => {}
         }
@@ -371,8 +371,8 @@ impl Test {
         }
         self.reads.clear();
         let here: Vec<_> =
-            self.rig.disk_store.volumes().iter().map(|report| report.volume).collect();
-        self.volumes.retain(|volume| here.contains(&volume.writer.volume));
+            self.rig.disk_store.volumes().iter().map(|report| report.stripe).collect();
+        self.volumes.retain(|volume| here.contains(&volume.writer.stripe));
         while self.volumes.len() < 3 {
             self.create();
         }
@@ -396,7 +396,7 @@ impl Test {
             for region in 0..REGIONS {
                 let (id, epoch, commit) = {
                     let volume = &self.volumes[at];
-                    (volume.writer.volume, volume.writer.epoch, volume.commit)
+                    (volume.writer.stripe, volume.writer.epoch, volume.commit)
                 };
                 let run = range(region * REGION_BLOCKS, 160);
                 let got = self.rig.read(id, epoch, commit, run).unwrap();
@@ -417,7 +417,7 @@ impl Test {
         self.wait_for_reads();
         let at = self.some_volume();
         let volume = self.volumes.remove(at);
-        self.rig.delete(volume.writer.volume).unwrap();
+        self.rig.delete(volume.writer.stripe).unwrap();
         self.create();
     }
 
@@ -440,7 +440,7 @@ impl Test {
         }
         self.check_reads();
         for volume in &mut self.volumes {
-            volume.acked = volume.acked.max(self.rig.acked_lsn(volume.writer.volume));
+            volume.acked = volume.acked.max(self.rig.acked_lsn(volume.writer.stripe));
         }
     }
 }

@@ -131,7 +131,7 @@ impl TestStore {
     /// Returns the replica's applied, last and fetched LSNs.
     pub(super) fn marks(&self) -> (Lsn, Lsn, Lsn) {
         let volumes = self.disk_store.volumes();
-        let volume = volumes.iter().find(|volume| volume.volume == VOLUME).unwrap();
+        let volume = volumes.iter().find(|volume| volume.stripe == VOLUME).unwrap();
         (volume.applied_lsn, volume.last_lsn, volume.fetched_lsn)
     }
 }

@@ -151,7 +151,7 @@ fn a_replica_that_is_not_reset_stays_suspect_and_keeps_committed_data() {
     rig.floor(VOLUME, 1);
     rig.fence(VOLUME, 1).unwrap();
     rig.reset(VOLUME, 1).unwrap();
-    let report = |rig: &TestStore, volume| rig.disk_store.volume_report(volume).unwrap();
+    let report = |rig: &TestStore, stripe| rig.disk_store.volume_report(stripe).unwrap();
     assert!(!report(&rig, VOLUME).suspect && report(&rig, SOLE).suspect);
     // The sole replica acknowledged 12 records. Only those that the WAL marks as committed remain.
     assert_eq!(report(&rig, SOLE).applied_lsn.get(), 8);
@@ -206,7 +206,7 @@ fn a_suspect_replica_of_a_deleted_volume_is_removed_without_a_fence() {
     let left = rig.disk_store.volumes();
     assert_eq!(left.len(), 1);
     assert!(
-        left[0].volume == SOLE && left[0].suspect,
+        left[0].stripe == SOLE && left[0].suspect,
         "a replica that was not reset stays suspect"
     );
     rig.create(VOLUME, 4096);

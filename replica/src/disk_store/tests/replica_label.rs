@@ -32,11 +32,11 @@ fn a_replica_label_of_an_idle_disk_is_durable_within_seconds() {
 #[test]
 fn the_inventory_of_a_stopped_disk_includes_its_wal() {
     let mut rig = TestStore::new(2);
-    for volume in [VOLUME, OTHER] {
-        rig.create(volume, 4096);
+    for stripe in [VOLUME, OTHER] {
+        rig.create(stripe, 4096);
     }
     let replica =
-        rig.disk_store.volumes().iter().find(|held| held.volume == VOLUME).unwrap().replica;
+        rig.disk_store.volumes().iter().find(|held| held.stripe == VOLUME).unwrap().replica;
     rig.disk_store.set_replica_label(VOLUME, replica, [1, 2, 3][..].into()).unwrap();
     rig.drain();
     let mut writer = Writer::start(&mut rig, VOLUME, 3);
@@ -47,7 +47,7 @@ fn the_inventory_of_a_stopped_disk_includes_its_wal() {
     let left = left_on(&mut rig.disk).unwrap();
     assert_eq!(left.disk, rig.disk_store.disk_id());
     let [only] = &left.replicas[..] else { panic!("{left:?}") };
-    assert_eq!((only.volume, only.replica, only.history), (VOLUME, replica, history()));
+    assert_eq!((only.stripe, only.replica, only.history), (VOLUME, replica, history()));
     assert_eq!((only.promised, only.last_epoch), (Epoch::new(3), Epoch::new(3)));
     assert_eq!((only.last, only.blocks, only.doubtful), (Lsn::new(last), 4096, false));
     assert_eq!(*only.replica_label, [1, 2, 3]);

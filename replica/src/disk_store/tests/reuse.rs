@@ -15,8 +15,8 @@ const NEXT: StripeId = StripeId::from_u128(3);
 /// Blocks that one map leaf covers.
 const LEAF_BLOCKS: u64 = 46 * 16;
 
-fn fresh_slots(rig: &TestStore, volume: StripeId) -> Vec<u64> {
-    let replica_no = rig.disk_store.replicas.number(volume).unwrap();
+fn fresh_slots(rig: &TestStore, stripe: StripeId) -> Vec<u64> {
+    let replica_no = rig.disk_store.replicas.number(stripe).unwrap();
     let records = rig.disk_store.replicas.get(replica_no).unwrap().log.records();
     let slots = records.filter_map(|(_, record)| match &record.op {
         LogOp::Fresh { slots, .. } => Some(slots.to_vec()),

@@ -139,7 +139,7 @@ impl TestStore {
         self.disk_store.drain_events(&mut self.events);
         for event in self.events.extract_if(.., |event| matches!(event, Event::Ack(_))) {
             if let Event::Ack(ack) = event {
-                self.acks.insert(ack.volume, ack);
+                self.acks.insert(ack.stripe, ack);
             }
         }
     }
@@ -251,27 +251,27 @@ impl TestStore {
         panic!("no such event; {:?}", self.events);
     }
 
-    pub(super) fn create(&mut self, volume: StripeId, blocks: u64) {
-        self.create_as(volume, blocks, false);
+    pub(super) fn create(&mut self, stripe: StripeId, blocks: u64) {
+        self.create_as(stripe, blocks, false);
     }
 
-    pub(super) fn create_as(&mut self, volume: StripeId, blocks: u64, encrypted: bool) {
+    pub(super) fn create_as(&mut self, stripe: StripeId, blocks: u64, encrypted: bool) {
         let tag = self.tag();
         let replica = ReplicaId::random();
-        let new = NewVolume { volume, replica, history: history(), blocks, encrypted };
+        let new = NewVolume { stripe, replica, history: history(), blocks, encrypted };
         self.disk_store.create_volume(tag, &new);
         self.changed(tag).unwrap();
     }
 
-    pub(super) fn delete(&mut self, volume: StripeId) -> Result<(), String> {
+    pub(super) fn delete(&mut self, stripe: StripeId) -> Result<(), String> {
         let tag = self.tag();
-        self.disk_store.delete_volume(tag, volume);
+        self.disk_store.delete_volume(tag, stripe);
         self.changed(tag)
     }
 
-    pub(super) fn abandon(&mut self, volume: StripeId) {
-        let (tag, replica) = (self.tag(), self.replica(volume));
-        self.disk_store.abandon(tag, volume, replica);
+    pub(super) fn abandon(&mut self, stripe: StripeId) {
+        let (tag, replica) = (self.tag(), self.replica(stripe));
+        self.disk_store.abandon(tag, stripe, replica);
         self.changed(tag).unwrap();
     }
 
@@ -284,74 +284,74 @@ impl TestStore {
         })
     }
 
-    pub(super) fn fence(&mut self, volume: StripeId, epoch: u64) -> Result<Promise, Refusal> {
+    pub(super) fn fence(&mut self, stripe: StripeId, epoch: u64) -> Result<Promise, Refusal> {
         let tag = self.tag();
         let encrypted =
-            self.disk_store.replicas.iter().any(|it| it.volume == volume && it.encrypted);
+            self.disk_store.replicas.iter().any(|it| it.stripe == stripe && it.encrypted);
         self.disk_store.fence(
             tag,
-            &Fence { history: self.history, encrypted, ..records::fence(volume, epoch) },
+            &Fence { history: self.history, encrypted, ..records::fence(stripe, epoch) },
         );
         self.wait(result_of!(Promised, tag))
     }
 
-    fn replica(&self, volume: StripeId) -> ReplicaId {
-        self.disk_store.volumes().iter().find(|report| report.volume == volume).unwrap().replica
+    fn replica(&self, stripe: StripeId) -> ReplicaId {
+        self.disk_store.volumes().iter().find(|report| report.stripe == stripe).unwrap().replica
     }
 
     /// Sets the bound on a suspect replica's lost promises, which is a node's first recovery step.
-    pub(super) fn floor(&mut self, volume: StripeId, epoch: u64) {
-        let (tag, replica) = (self.tag(), self.replica(volume));
-        self.disk_store.set_floor(tag, volume, replica, Epoch::new(epoch));
+    pub(super) fn floor(&mut self, stripe: StripeId, epoch: u64) {
+        let (tag, replica) = (self.tag(), self.replica(stripe));
+        self.disk_store.set_floor(tag, stripe, replica, Epoch::new(epoch));
         self.changed(tag).unwrap();
     }
 
     /// Resets a suspect replica.
-    pub(super) fn reset(&mut self, volume: StripeId, epoch: u64) -> Result<(), String> {
-        let (tag, replica) = (self.tag(), self.replica(volume));
-        self.disk_store.reset(tag, volume, replica, Epoch::new(epoch));
+    pub(super) fn reset(&mut self, stripe: StripeId, epoch: u64) -> Result<(), String> {
+        let (tag, replica) = (self.tag(), self.replica(stripe));
+        self.disk_store.reset(tag, stripe, replica, Epoch::new(epoch));
         self.changed(tag)
     }
 
     pub(super) fn truncate(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: u64,
         last: u64,
     ) -> Result<(), Refusal> {
         let tag = self.tag();
         let (epoch, last) = (Epoch::new(epoch), Lsn::new(last));
-        self.disk_store.truncate(tag, &Truncate { volume, epoch, last });
+        self.disk_store.truncate(tag, &Truncate { stripe, epoch, last });
         self.wait(result_of!(Truncated, tag))
     }
 
     pub(super) fn read(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: u64,
         at: u64,
         range: BlockRange,
     ) -> Result<Vec<u64>, ReadError> {
         let tag = self.tag();
-        self.disk_store.read(tag, volume, Epoch::new(epoch), Lsn::new(at), range);
+        self.disk_store.read(tag, stripe, Epoch::new(epoch), Lsn::new(at), range);
         self.wait(result_of!(Read, tag)).map(|segments| values(&segments))
     }
 
     pub(super) fn status(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: u64,
         at: u64,
         range: BlockRange,
     ) -> Extents {
         let tag = self.tag();
-        self.disk_store.status(tag, volume, Epoch::new(epoch), Lsn::new(at), range);
+        self.disk_store.status(tag, stripe, Epoch::new(epoch), Lsn::new(at), range);
         self.wait(result_of!(Status, tag)).unwrap()
     }
 
-    pub(super) fn reserve(&mut self, volume: StripeId, range: BlockRange) -> (Tag, bool) {
+    pub(super) fn reserve(&mut self, stripe: StripeId, range: BlockRange) -> (Tag, bool) {
         let tag = self.tag();
-        self.disk_store.reserve(tag, volume, range);
+        self.disk_store.reserve(tag, stripe, range);
         let granted = self.wait(|event| match event {
             Event::Reserved { tag: t, granted } if *t == tag => Some(*granted),
             _ => None,
@@ -360,9 +360,9 @@ impl TestStore {
     }
 
     /// Waits until `lsn` is acknowledged.
-    pub(super) fn acked(&mut self, volume: StripeId, lsn: u64) -> Ack {
+    pub(super) fn acked(&mut self, stripe: StripeId, lsn: u64) -> Ack {
         for _ in 0..100_000 {
-            match self.acks.get(&volume) {
+            match self.acks.get(&stripe) {
                 Some(ack) if ack.durable_lsn >= Lsn::new(lsn) => return *ack,
                 _ => self.turn(),
             }
@@ -371,8 +371,8 @@ impl TestStore {
     }
 
     /// Returns the LSN of the latest acknowledgement, or 0 if there is none.
-    pub(super) fn acked_lsn(&self, volume: StripeId) -> u64 {
-        self.acks.get(&volume).map_or(0, |ack| ack.durable_lsn.get())
+    pub(super) fn acked_lsn(&self, stripe: StripeId) -> u64 {
+        self.acks.get(&stripe).map_or(0, |ack| ack.durable_lsn.get())
     }
 
     pub(super) fn refused(&mut self) -> Refusal {
@@ -447,7 +447,7 @@ impl TestStore {
 
 /// A minimal engine for a single replica, which assigns LSNs and tracks the commit LSN.
 pub(super) struct Writer {
-    pub(super) volume: StripeId,
+    pub(super) stripe: StripeId,
     pub(super) epoch: u64,
     pub(super) session: u64,
     pub(super) last: u64,
@@ -456,10 +456,10 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn attach(rig: &mut TestStore, volume: StripeId, epoch: u64) -> Self {
-        let promise = rig.fence(volume, epoch).unwrap();
+    pub(super) fn attach(rig: &mut TestStore, stripe: StripeId, epoch: u64) -> Self {
+        let promise = rig.fence(stripe, epoch).unwrap();
         Self {
-            volume,
+            stripe,
             epoch,
             session: 1,
             last: promise.last_lsn.get(),
@@ -469,27 +469,27 @@ impl Writer {
     }
 
     /// Creates a replica, and attaches to it in epoch 1.
-    pub(super) fn create(rig: &mut TestStore, volume: StripeId, blocks: u64) -> Self {
-        rig.create(volume, blocks);
-        Self::attach(rig, volume, 1)
+    pub(super) fn create(rig: &mut TestStore, stripe: StripeId, blocks: u64) -> Self {
+        rig.create(stripe, blocks);
+        Self::attach(rig, stripe, 1)
     }
 
     /// Attaches, and appends the first record of the epoch.
-    pub(super) fn start(rig: &mut TestStore, volume: StripeId, epoch: u64) -> Self {
-        let mut writer = Self::attach(rig, volume, epoch);
+    pub(super) fn start(rig: &mut TestStore, stripe: StripeId, epoch: u64) -> Self {
+        let mut writer = Self::attach(rig, stripe, epoch);
         writer.append(rig, vec![RecordOp::EpochStart]);
         writer
     }
 
     /// Attaches, and commits the first record of the epoch.
-    pub(super) fn serve(rig: &mut TestStore, volume: StripeId, epoch: u64) -> Self {
-        let mut writer = Self::start(rig, volume, epoch);
+    pub(super) fn serve(rig: &mut TestStore, stripe: StripeId, epoch: u64) -> Self {
+        let mut writer = Self::start(rig, stripe, epoch);
         writer.commit_all(rig);
         writer
     }
 
     pub(super) fn append(&mut self, rig: &mut TestStore, ops: Vec<RecordOp>) -> u64 {
-        let append = records::append(self.volume, self.epoch, (self.last, self.last_epoch), ops);
+        let append = records::append(self.stripe, self.epoch, (self.last, self.last_epoch), ops);
         if let Some(record) = append.records.last() {
             (self.last, self.last_epoch) = (record.lsn.get(), self.epoch);
         }
@@ -512,10 +512,10 @@ impl Writer {
     pub(super) fn commit_all(&mut self, rig: &mut TestStore) {
         if self.last > 0 {
             self.append(rig, Vec::new());
-            rig.acked(self.volume, self.last);
+            rig.acked(self.stripe, self.last);
         }
         self.commit = self.last;
-        rig.disk_store.advance_commit(self.volume, Lsn::new(self.commit));
+        rig.disk_store.advance_commit(self.stripe, Lsn::new(self.commit));
     }
 
     /// Writes, and commits all records.
@@ -531,7 +531,7 @@ impl Writer {
     }
 
     pub(super) fn read(&self, rig: &mut TestStore, start: u64, count: u64) -> Vec<u64> {
-        rig.read(self.volume, self.epoch, self.commit, range(start, count)).unwrap()
+        rig.read(self.stripe, self.epoch, self.commit, range(start, count)).unwrap()
     }
 }
 

@@ -46,7 +46,7 @@ impl Subject {
     fn attach(rig: &mut TestStore, id: StripeId, head: Content) -> Self {
         let writer = Writer::attach(rig, id, 2);
         let (snapshots, log) = Default::default();
-        let is_encrypted = rig.disk_store.replicas.iter().any(|it| it.volume == id && it.encrypted);
+        let is_encrypted = rig.disk_store.replicas.iter().any(|it| it.stripe == id && it.encrypted);
         let mut subject =
             Self { id, writer, head, snapshots, hides_reverts: false, is_encrypted, log };
         subject.commit(rig, RecordOp::EpochStart);
@@ -54,9 +54,9 @@ impl Subject {
     }
 
     pub(super) fn clone_of(&self, rig: &mut TestStore, snapshot: SnapshotId, number: u128) -> Self {
-        let volume = StripeId::from_u128(number);
-        rig.create_clone_as(volume, snapshot, self.is_encrypted).unwrap();
-        Self::attach(rig, volume, self.snapshots[&snapshot].clone())
+        let stripe = StripeId::from_u128(number);
+        rig.create_clone_as(stripe, snapshot, self.is_encrypted).unwrap();
+        Self::attach(rig, stripe, self.snapshots[&snapshot].clone())
     }
 
     fn commit(&mut self, rig: &mut TestStore, op: RecordOp) {
@@ -118,7 +118,7 @@ impl Subject {
             return false;
         };
         let is_crossing =
-            sink.disk_store.replicas.iter().any(|it| it.volume == self.id && it.is_crossing());
+            sink.disk_store.replicas.iter().any(|it| it.stripe == self.id && it.is_crossing());
         let mut prev =
             (report.last_lsn, report.epochs.last().map_or(Epoch::ZERO, |span| span.epoch));
         let records =
@@ -127,7 +127,7 @@ impl Subject {
             let (prev_lsn, prev_epoch) = prev;
             prev = records.last().map_or(prev, |record| (record.lsn, record.epoch));
             sink.disk_store.append(Append {
-                volume: self.id,
+                stripe: self.id,
                 history: history(),
                 epoch: Epoch::new(self.writer.epoch),
                 generation: Generation::new(1),
@@ -156,10 +156,10 @@ impl Subject {
         sink: &mut TestStore,
         mut between: impl FnMut(&mut Self, &mut TestStore, &mut TestStore) -> bool,
     ) -> Option<usize> {
-        let volume = self.id;
+        let stripe = self.id;
         self.stream(sink, 0);
         let above = sink.call(
-            |store, tag| store.settle_all(tag, volume),
+            |store, tag| store.settle_all(tag, stripe),
             |event| match event {
                 Event::SettledAll { result, .. } => result.ok(),
                 _ => None,
@@ -168,7 +168,7 @@ impl Subject {
         let settle = Lsn::new(self.writer.commit);
         source.drain();
         let mut opened = source.call(
-            |store, tag| store.source_open(tag, volume, above, settle),
+            |store, tag| store.source_open(tag, stripe, above, settle),
             |event| match event {
                 Event::SourceOpened { result, .. } => result.clone().ok(),
                 _ => None,
@@ -184,7 +184,7 @@ impl Subject {
         loop {
             let pass = (!opened.maps.is_empty()).then(|| {
                 sink.call(
-                    |store, tag| store.begin_pass(tag, volume, opened.clone()),
+                    |store, tag| store.begin_pass(tag, stripe, opened.clone()),
                     |event| match event {
                         Event::PassBegun { result, .. } => Some(result.clone()),
                         _ => None,
@@ -200,9 +200,9 @@ impl Subject {
                 between(self, source, sink).then_some(())?;
                 let ask = |store: &mut super::super::DiskStore, tag| match pass {
                     Some(pass) => {
-                        store.source_changes(tag, volume, Some(pass.map), from, pass.above)
+                        store.source_changes(tag, stripe, Some(pass.map), from, pass.above)
                     }
-                    None => store.source_changes(tag, volume, None, from, above),
+                    None => store.source_changes(tag, stripe, None, from, above),
                 };
                 // A revert or a deletion at the source ends the pass.
                 let (slots, rest, applied) = source.call(ask, |event| match event {
@@ -213,17 +213,17 @@ impl Subject {
                 (fetched, next) = (fetched + slots.len(), rest);
                 let is_missed = slots.iter().all(|slot| slot.lsn > above);
                 assert!(is_missed || self.hides_reverts, "{pass:?} fetches what LSN {above} has");
-                match sink.call(|store, tag| store.fill(tag, volume, slots, applied), filled) {
+                match sink.call(|store, tag| store.fill(tag, stripe, slots, applied), filled) {
                     Err(FillError::Full) => {
-                        sink.disk_store.drop_deleted_snapshots(volume, opened);
-                        sink.disk_store.release_fetched(volume);
+                        sink.disk_store.drop_deleted_snapshots(stripe, opened);
+                        sink.disk_store.release_fetched(stripe);
                         return None;
                     }
                     result => result.unwrap(),
                 }
             }
             between(self, source, sink).then_some(())?;
-            sink.call(|store, tag| store.fill_done(tag, volume, opened.clone()), filled).unwrap();
+            sink.call(|store, tag| store.fill_done(tag, stripe, opened.clone()), filled).unwrap();
             if !matches!(pass, Some(FillPass { map: SourceMap::Frozen(_), .. })) {
                 return Some(fetched);
             }
@@ -232,16 +232,16 @@ impl Subject {
 
     /// Compares the head and every snapshot of an up-to-date replica with the model.
     pub(super) fn check(&self, rig: &mut TestStore) {
-        let (volume, at) = (self.id, Lsn::new(self.writer.commit));
+        let (stripe, at) = (self.id, Lsn::new(self.writer.commit));
         self.stream(rig, 0);
         for (block, value) in self.head.iter().step_by(17) {
-            assert_eq!(self.writer.read(rig, *block, 1), [*value], "block {block} of {volume}");
+            assert_eq!(self.writer.read(rig, *block, 1), [*value], "block {block} of {stripe}");
         }
         rig.drain();
         let found =
-            rig.call(|store, tag| store.digest(tag, volume, at, SlotNo::new(0), BLOCKS), digest);
+            rig.call(|store, tag| store.digest(tag, stripe, at, SlotNo::new(0), BLOCKS), digest);
         assert_same(&found.unwrap(), &self.head, self.is_encrypted, "the head");
-        let listed = rig.disk_store.snapshots(volume);
+        let listed = rig.disk_store.snapshots(stripe);
         assert!(
             listed.iter().all(|snapshot| snapshot.label == snapshot.id.to_bytes()),
             "{listed:?}"
@@ -249,7 +249,7 @@ impl Subject {
         assert!(listed.iter().map(|snapshot| &snapshot.id).eq(self.snapshots.keys()), "{listed:?}");
         for (id, content) in &self.snapshots {
             assert_same(
-                &rig.snapshot_digest(volume, *id, Lsn::ZERO).unwrap(),
+                &rig.snapshot_digest(stripe, *id, Lsn::ZERO).unwrap(),
                 content,
                 self.is_encrypted,
                 &id.to_string(),
@@ -310,47 +310,47 @@ impl TestStore {
 
     pub(super) fn create_clone(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         origin: SnapshotId,
     ) -> Result<(), String> {
-        self.create_clone_as(volume, origin, false)
+        self.create_clone_as(stripe, origin, false)
     }
 
     fn create_clone_as(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         origin: SnapshotId,
         encrypted: bool,
     ) -> Result<(), String> {
         let (tag, replica) = (self.tag(), ReplicaId::random());
-        let new = NewVolume { volume, replica, history: history(), blocks: BLOCKS, encrypted };
+        let new = NewVolume { stripe, replica, history: history(), blocks: BLOCKS, encrypted };
         self.disk_store.create_clone(tag, &new, origin, false, [].into());
         self.changed(tag)
     }
 
-    pub(super) fn delete_replica(&mut self, volume: StripeId) {
-        self.delete(volume).unwrap();
+    pub(super) fn delete_replica(&mut self, stripe: StripeId) {
+        self.delete(stripe).unwrap();
     }
 
     pub(super) fn snapshot_digest(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         id: SnapshotId,
         above: Lsn,
     ) -> Result<Vec<SlotDigest>, ReadError> {
         self.call(
-            |store, tag| store.digest_snapshot(tag, volume, id, above, SlotNo::new(0), BLOCKS),
+            |store, tag| store.digest_snapshot(tag, stripe, id, above, SlotNo::new(0), BLOCKS),
             digest,
         )
     }
 
     pub(super) fn request(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         request: SnapshotRequest,
     ) -> Result<SnapshotReply, ReadError> {
         self.call(
-            |store, tag| store.snapshot_request(tag, volume, request),
+            |store, tag| store.snapshot_request(tag, stripe, request),
             |event| match event {
                 Event::Snapshot { result, .. } => Some(result.clone()),
                 _ => None,

@@ -345,7 +345,7 @@ fn a_read_that_waits_for_a_revert_throttles_no_other_volume() {
     let (tag, at) = (rig.tag(), Lsn::new(subject.writer.commit));
     let epoch = holdfast_types::Epoch::new(subject.writer.epoch);
     rig.disk_store.read(tag, subject.id, epoch, at, range(0, 1));
-    for (volume, requests) in [(subject.id, 1), (other.id, 256)] {
+    for (stripe, requests) in [(subject.id, 1), (other.id, 256)] {
         let depth = requests * holdfast_wire::REQUEST_DEPTH;
         let load = holdfast_wire::ClientLoad {
             weight: 100,
@@ -353,7 +353,7 @@ fn a_read_that_waits_for_a_revert_throttles_no_other_volume() {
             slowdown_percent: 100,
             has_background: false,
         };
-        assert_eq!(rig.disk_store.report_load(volume, load, 0).depth, None);
+        assert_eq!(rig.disk_store.report_load(stripe, load, 0).depth, None);
     }
 }
 

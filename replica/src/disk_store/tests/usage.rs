@@ -47,8 +47,8 @@ pub(super) fn check_preview(
         },
     );
     let before = rig.data_blocks();
-    for (volume, id) in deletion.snapshots {
-        subjects.iter_mut().find(|it| it.id == volume).unwrap().delete(rig, id);
+    for (stripe, id) in deletion.snapshots {
+        subjects.iter_mut().find(|it| it.id == stripe).unwrap().delete(rig, id);
     }
     assert_eq!(predicted, SnapshotReply::Usage((before - rig.data_blocks()) * SLOT / 16));
 }

@@ -104,22 +104,22 @@ impl Appender<'_> {
                     continue;
                 }
                 if barriers == 0 && replica.snapshot_ops.last_barrier().is_none() {
-                    match self.storage.store.lookup(replica.volume, slot) {
+                    match self.storage.store.lookup(replica.stripe, slot) {
                         MapLookup::Record(map)
-                            if self.storage.store.is_writable(replica.volume, &map) =>
+                            if self.storage.store.is_writable(replica.stripe, &map) =>
                         {
                             continue;
                         }
                         // The slot may be mapped. Load its leaf, so that a retry of the append can
                         // tell.
-                        MapLookup::Miss => self.storage.store.load(replica.volume, slot),
+                        MapLookup::Miss => self.storage.store.load(replica.stripe, slot),
                         MapLookup::Record(_) | MapLookup::Absent => {}
                     }
                 }
                 lacking.insert((barriers, slot));
             }
         }
-        let head = MapId::Head(replica.volume);
+        let head = MapId::Head(replica.stripe);
         if lacking.len() as u64 > self.storage.unclaimed_for(head) {
             self.storage.review_reserved(self.replicas);
             if lacking.len() as u64 > self.storage.unclaimed_for(head) {
@@ -134,7 +134,7 @@ impl Appender<'_> {
         let (store, space) = (&self.storage.store, &self.storage.space);
         let shares = |record: &Record| match &record.op {
             RecordOp::Snapshot(op) => {
-                Some(pages_shared_by(op, self.replicas.get(replica_no)?.volume, store))
+                Some(pages_shared_by(op, self.replicas.get(replica_no)?.stripe, store))
             }
             _ => None,
         };

@@ -35,7 +35,7 @@ impl Appender<'_> {
     /// Accepts the records of an append that the log does not yet hold, or rejects the whole
     /// append.
     pub(crate) fn try_append(&mut self, append: &mut Append) -> Result<(), Refusal> {
-        let replica_no = self.replicas.serving(append.volume)?;
+        let replica_no = self.replicas.serving(append.stripe)?;
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed);
         }
@@ -67,8 +67,8 @@ impl Appender<'_> {
         Ok(())
     }
 
-    pub(crate) fn commit_to(&mut self, volume: StripeId, commit: Lsn) {
-        let Ok(replica_no) = self.replicas.serving(volume) else { return };
+    pub(crate) fn commit_to(&mut self, stripe: StripeId, commit: Lsn) {
+        let Ok(replica_no) = self.replicas.serving(stripe) else { return };
         let Some(replica) = self.replicas.get_mut(replica_no) else { return };
         let before = replica.log.settled();
         replica.log.step(LogTransition::Commit(commit));

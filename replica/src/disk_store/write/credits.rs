@@ -106,6 +106,6 @@ impl CreditCalculator<'_> {
         let in_the_way = held.filter(|(replica_no, replica)| {
             replica.log.is_held_back() && self.log_credits_of(*replica_no).wal_bytes < least
         });
-        in_the_way.map(|(_, replica)| replica.volume).collect()
+        in_the_way.map(|(_, replica)| replica.stripe).collect()
     }
 }

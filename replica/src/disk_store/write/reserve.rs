@@ -28,11 +28,11 @@ impl ReserveHandler<'_> {
     pub(crate) fn take_reserve(
         &mut self,
         tag: Tag,
-        volume: StripeId,
+        stripe: StripeId,
         range: BlockRange,
         is_catch_up: bool,
     ) {
-        let Ok(replica_no) = self.replicas.serving(volume) else {
+        let Ok(replica_no) = self.replicas.serving(stripe) else {
             return self.out.emit(Event::Reserved { tag, granted: false });
         };
         let call = ReserveCall {
@@ -65,7 +65,7 @@ impl ReserveHandler<'_> {
             };
             let has_phys = self.replicas.has_reserved_space(replica, slot)
                 || replica.snapshot_ops.last_barrier().is_none()
-                    && match self.storage.store.lookup(replica.volume, slot) {
+                    && match self.storage.store.lookup(replica.stripe, slot) {
                         MapLookup::Miss => {
                             self.note_granted(number, granted);
                             return self.storage.wait_for_leaf(
@@ -77,17 +77,17 @@ impl ReserveHandler<'_> {
                         }
                         MapLookup::Absent => false,
                         MapLookup::Record(map) => {
-                            self.storage.store.is_writable(replica.volume, &map)
+                            self.storage.store.is_writable(replica.stripe, &map)
                         }
                     };
-            let volume = replica.volume;
-            if !has_phys && self.storage.unclaimed_for(MapId::Head(volume)) == 0 {
+            let stripe = replica.stripe;
+            if !has_phys && self.storage.unclaimed_for(MapId::Head(stripe)) == 0 {
                 self.note_granted(number, granted);
-                if self.may_find_space(number, volume) {
+                if self.may_find_space(number, stripe) {
                     return self.storage.reserves.short.push(number);
                 }
                 self.storage.review_reserved(self.replicas);
-                if self.storage.unclaimed_for(MapId::Head(volume)) == 0 {
+                if self.storage.unclaimed_for(MapId::Head(stripe)) == 0 {
                     return self.park_or_deny(number);
                 }
             }
@@ -110,9 +110,9 @@ impl ReserveHandler<'_> {
     }
 
     /// Whether waiting can help: something is being freed, or the disk can grow.
-    fn may_find_space(&mut self, number: usize, volume: StripeId) -> bool {
+    fn may_find_space(&mut self, number: usize, stripe: StripeId) -> bool {
         let Some(call) = self.storage.reserves.calls.get_mut(number) else { return false };
-        let patience = if self.storage.earmarks.covers(volume) { EARMARKED_PATIENCE } else { 1 };
+        let patience = if self.storage.earmarks.covers(stripe) { EARMARKED_PATIENCE } else { 1 };
         let checkpoints = call.checkpoints / patience;
         let applying = self.apply_phase.is_under_way(self.replicas);
         self.storage.may_free_space(self.health, applying, checkpoints)
@@ -140,8 +140,8 @@ impl ReserveHandler<'_> {
         self.out.emit(Event::Reserved { tag: call.tag, granted: false });
     }
 
-    pub(crate) fn take_unreserve(&mut self, tag: Tag, volume: StripeId, range: BlockRange) {
-        let Ok(replica_no) = self.replicas.serving(volume) else { return };
+    pub(crate) fn take_unreserve(&mut self, tag: Tag, stripe: StripeId, range: BlockRange) {
+        let Ok(replica_no) = self.replicas.serving(stripe) else { return };
         let mut calls = self.storage.reserves.calls.iter();
         match calls
             .find(|(_, call)| call.tag == tag && call.replica_no == replica_no)

@@ -22,7 +22,7 @@ fn credit_updates(rig: &mut TestNode) -> Vec<(u64, u64, u64, u64)> {
 fn slot_credits_are_lent_exclusively() {
     let mut rig = TestNode::new();
     let volumes: Vec<_> = (2..8).map(StripeId::from_u128).collect();
-    volumes.iter().for_each(|volume| rig.create(*volume));
+    volumes.iter().for_each(|stripe| rig.create(*stripe));
     let all = rig.disk_store.credits().slots;
     rig.connect(1, A);
     rig.send(1, ToReplica::Fence(fence(5, A), StreamSession(1)));
@@ -30,9 +30,9 @@ fn slot_credits_are_lent_exclusively() {
     let [(1, 0, slots, _)] = first.as_slice() else { panic!("{first:?}") };
     assert!(*slots >= all / 4 && *slots <= all / 2 && *slots <= SLOTS_LENT_MAX, "{slots} of {all}");
     let mut lent = *slots;
-    for (conn, volume) in (2..).zip(volumes) {
-        rig.server.open_stream(ConnId(conn), volume, replica(volume), B, &rig.disk_store).unwrap();
-        let fence = Fence { volume, ..fence(5, B) };
+    for (conn, stripe) in (2..).zip(volumes) {
+        rig.server.open_stream(ConnId(conn), stripe, replica(stripe), B, &rig.disk_store).unwrap();
+        let fence = Fence { stripe, ..fence(5, B) };
         rig.send(conn, ToReplica::Fence(fence, StreamSession(1)));
         let next = credit_updates(&mut rig);
         let [(_, 0, slots, _)] = next.as_slice() else { panic!("{next:?}") };
@@ -120,13 +120,13 @@ fn an_engine_that_respects_its_credits_is_never_refused_or_stalled() {
 fn the_periodic_review_unblocks_an_engine_without_credits() {
     let mut rig = TestNode::sized(2048, 16);
     let volumes: Vec<_> = (2..10).map(StripeId::from_u128).collect();
-    volumes.iter().for_each(|volume| rig.create(*volume));
+    volumes.iter().for_each(|stripe| rig.create(*stripe));
     let mut engine = rig.attach(1, 5, A);
     let mut others = Vec::new();
-    for (conn, volume) in (2..).zip(volumes) {
-        rig.server.open_stream(ConnId(conn), volume, replica(volume), B, &rig.disk_store).unwrap();
-        rig.send(conn, ToReplica::Fence(Fence { volume, ..fence(5, B) }, StreamSession(1)));
-        others.push((volume, Engine { conn, epoch: 5, session: 1, last: 0, last_epoch: 0 }));
+    for (conn, stripe) in (2..).zip(volumes) {
+        rig.server.open_stream(ConnId(conn), stripe, replica(stripe), B, &rig.disk_store).unwrap();
+        rig.send(conn, ToReplica::Fence(Fence { stripe, ..fence(5, B) }, StreamSession(1)));
+        others.push((stripe, Engine { conn, epoch: 5, session: 1, last: 0, last_epoch: 0 }));
     }
     rig.send(1, ToReplica::Fence(fence(5, A), StreamSession(2)));
     engine.session = 2;
@@ -138,15 +138,15 @@ fn the_periodic_review_unblocks_an_engine_without_credits() {
         rig.send(1, ToReplica::Append(Append { commit_lsn: Lsn::ZERO, ..append }));
         left -= each;
     }
-    for (volume, other) in &mut others {
-        let append = Append { volume: *volume, ..other.append(vec![write(0, 1, 1)]) };
+    for (stripe, other) in &mut others {
+        let append = Append { stripe: *stripe, ..other.append(vec![write(0, 1, 1)]) };
         rig.send(other.conn, ToReplica::Append(append));
     }
     // Everything is committed and applied. The engine's new share is too small, relative to its
     // last update, to trigger another one.
     rig.send(1, ToReplica::Commit(Lsn::new(engine.last)));
-    for (volume, other) in &others {
-        rig.disk_store.advance_commit(*volume, Lsn::new(other.last));
+    for (stripe, other) in &others {
+        rig.disk_store.advance_commit(*stripe, Lsn::new(other.last));
     }
     rig.disk_store.drain();
     let updates = credit_updates(&mut rig);
@@ -172,12 +172,12 @@ fn an_idle_stream_with_enough_credits_gets_no_updates_until_it_writes() {
     rig.create(other);
     let mut idle = rig.attach(1, 5, A);
     rig.server.open_stream(ConnId(2), other, replica(other), B, &rig.disk_store).unwrap();
-    rig.send(2, ToReplica::Fence(Fence { volume: other, ..fence(5, B) }, StreamSession(1)));
+    rig.send(2, ToReplica::Fence(Fence { stripe: other, ..fence(5, B) }, StreamSession(1)));
     let mut busy = Engine { conn: 2, epoch: 5, session: 1, last: 0, last_epoch: 0 };
     let _ = credit_updates(&mut rig);
     rig.now_ms += CREDITS_EVERY_MS;
     // The second volume halves the idle volume's share, which would normally trigger an update.
-    rig.send(2, ToReplica::Append(Append { volume: other, ..busy.append(vec![write(0, 1, 1)]) }));
+    rig.send(2, ToReplica::Append(Append { stripe: other, ..busy.append(vec![write(0, 1, 1)]) }));
     rig.server.event(crate::Event::CreditsGrew, &mut rig.disk_store, rig.now_ms);
     let updates = credit_updates(&mut rig);
     assert!(updates.iter().all(|(conn, ..)| *conn != 1), "{updates:?}");

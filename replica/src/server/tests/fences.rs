@@ -25,7 +25,7 @@ fn a_promise_is_sent_once_durable_and_followed_by_credits() {
     rig.send(1, ToReplica::Fence(fence(5, A), StreamSession(2)));
     assert_matches!(
         rig.outputs_now().as_slice(),
-        [EngineFenced { volume: VOLUME, promised }] if promised.get() == 5
+        [EngineFenced { stripe: VOLUME, promised }] if promised.get() == 5
     );
     let outputs = rig.outputs();
     let [
@@ -180,7 +180,7 @@ fn local_and_remote_engines_fence_each_other() {
     rig.send(2, ToReplica::Fence(super::rig::fence(7, B), StreamSession(1)));
     let out = rig.outputs_now();
     assert!(
-        matches!(out.first(), Some(EngineFenced { volume: VOLUME, promised }) if promised.get() == 7),
+        matches!(out.first(), Some(EngineFenced { stripe: VOLUME, promised }) if promised.get() == 7),
         "{out:?}"
     );
     assert!(
@@ -195,7 +195,7 @@ fn a_refused_local_fence_changes_nothing() {
     let now_ms = rig.now_ms;
     rig.server.local_fence(&fence(4, HERE), &mut rig.disk_store, now_ms);
     rig.server.local_fence(&fence(5, HERE), &mut rig.disk_store, now_ms);
-    let unknown = Fence { volume: StripeId::from_u128(9), ..fence(9, HERE) };
+    let unknown = Fence { stripe: StripeId::from_u128(9), ..fence(9, HERE) };
     rig.server.local_fence(&unknown, &mut rig.disk_store, now_ms);
     assert!(rig.outputs().is_empty());
     assert_eq!(renew(&mut rig, A).fenced, []);

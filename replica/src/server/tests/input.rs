@@ -26,18 +26,18 @@ fn invalid_messages() -> Vec<ToReplica> {
     let huge = BlockRange::new(BlockNo::new(u64::MAX - 3), u64::MAX - 3);
     let other = StripeId::from_u128(2);
     vec![
-        ToReplica::Fence(Fence { volume: other, ..fence(6, A) }, StreamSession(2)),
+        ToReplica::Fence(Fence { stripe: other, ..fence(6, A) }, StreamSession(2)),
         ToReplica::Fence(fence(6, B), StreamSession(2)),
         ToReplica::Fence(fence(6, HERE), StreamSession(2)),
         ToReplica::Fence(fence(5, A), StreamSession(1)),
         ToReplica::Fence(fence(4, A), StreamSession(9)),
-        ToReplica::Append(Append { volume: other, ..append() }),
+        ToReplica::Append(Append { stripe: other, ..append() }),
         ToReplica::Append(Append { epoch: Epoch::new(4), ..append() }),
         ToReplica::Append(Append { epoch: Epoch::new(6), ..append() }),
         ToReplica::Append(Append { session: StreamSession(0), ..append() }),
         ToReplica::Append(Append { session: StreamSession(2), ..append() }),
-        ToReplica::Truncate(Truncate { volume: other, epoch, last: at }),
-        ToReplica::Truncate(Truncate { volume: VOLUME, epoch: Epoch::new(6), last: at }),
+        ToReplica::Truncate(Truncate { stripe: other, epoch, last: at }),
+        ToReplica::Truncate(Truncate { stripe: VOLUME, epoch: Epoch::new(6), last: at }),
         ToReplica::Read { tag, epoch: Epoch::new(9), at, range: range(0, 1) },
         ToReplica::Read { tag, epoch, at, range: range(0, 0) },
         ToReplica::Read { tag, epoch, at, range: huge },
@@ -70,7 +70,7 @@ fn a_request_before_the_fence_closes_the_stream() {
     let (tag, epoch, at) = (StreamTag(1), Epoch::new(5), Lsn::ZERO);
     let messages = [
         ToReplica::Append(append()),
-        ToReplica::Truncate(Truncate { volume: VOLUME, epoch, last: at }),
+        ToReplica::Truncate(Truncate { stripe: VOLUME, epoch, last: at }),
         ToReplica::Read { tag, epoch, at, range: range(0, 1) },
         ToReplica::Status { tag, epoch, at, range: range(0, 1) },
         ToReplica::Reserve { tag, range: range(0, 1) },

@@ -89,13 +89,13 @@ impl Pair {
         for out in out {
             let Self { source, sink, .. } = self;
             match out {
-                Connect { pull, source: CatchUpSource { node, replica }, volume, disk } => {
+                Connect { pull, source: CatchUpSource { node, replica }, stripe, disk } => {
                     assert_eq!(disk, sink.disk_store.disk_id());
                     self.tried.push(node);
                     let conn = ConnId(1000 + pull.0);
                     let TestNode { server, disk_store: store, .. } = source;
                     let open =
-                        server.open_source(conn, volume, replica, HERE, self.protocol, store);
+                        server.open_source(conn, stripe, replica, HERE, self.protocol, store);
                     if node == COMPLETE && open.is_ok() {
                         sink.server.source_up(pull, &mut sink.disk_store, sink.now_ms);
                     } else {
@@ -311,7 +311,7 @@ fn the_local_engine_can_order_a_catch_up() {
     let session = StreamSession(4);
     assert_matches!(
         outputs.as_slice(),
-        [ServerOutput::CaughtUp { volume: VOLUME, session: s, result: Ok(last), .. }]
+        [ServerOutput::CaughtUp { stripe: VOLUME, session: s, result: Ok(last), .. }]
             if *s == session && last.get() == 2
     );
     pair.expect_caught_up();
@@ -362,11 +362,11 @@ fn catch_ups_beyond_the_per_disk_limit_are_queued() {
     let mut rig = TestNode::new();
     let count = PULLS_PER_DISK as u64 + 3;
     for number in 0..count {
-        let volume = StripeId::from_u128(50 + u128::from(number));
-        rig.create(volume);
+        let stripe = StripeId::from_u128(50 + u128::from(number));
+        rig.create(stripe);
         let conn = ConnId(number);
-        rig.server.open_stream(conn, volume, replica(volume), A, &rig.disk_store).unwrap();
-        let fence = Fence { volume, ..fence(5, A) };
+        rig.server.open_stream(conn, stripe, replica(stripe), A, &rig.disk_store).unwrap();
+        let fence = Fence { stripe, ..fence(5, A) };
         rig.send(number, ToReplica::Fence(fence, StreamSession(1)));
         let _ = rig.replies();
         rig.send(number, ToReplica::CatchUp(catch_up(1, 5, 0, &[COMPLETE])));
@@ -378,7 +378,7 @@ fn catch_ups_beyond_the_per_disk_limit_are_queued() {
     rig.close(1);
     let out = rig.replies();
     let expected = StripeId::from_u128(50 + PULLS_PER_DISK as u128);
-    assert_matches!(out.as_slice(), [Hangup(_), Connect { volume, .. }] if *volume == expected);
+    assert_matches!(out.as_slice(), [Hangup(_), Connect { stripe, .. }] if *stripe == expected);
     // Catch-ups with unreachable sources eventually fail, which lets the waiting ones start.
     for _ in 0..SOURCE_PASSES_MAX {
         rig.tick(CONNECT_MS);
@@ -395,11 +395,11 @@ fn little_memory_allows_two_catch_ups_at_a_time() {
     let mut rig = TestNode::new();
     rig.server.limit_catch_ups(1 << 20);
     for number in 0..3_u64 {
-        let volume = StripeId::from_u128(50 + u128::from(number));
-        rig.create(volume);
+        let stripe = StripeId::from_u128(50 + u128::from(number));
+        rig.create(stripe);
         let conn = ConnId(number);
-        rig.server.open_stream(conn, volume, replica(volume), A, &rig.disk_store).unwrap();
-        rig.send(number, ToReplica::Fence(Fence { volume, ..fence(5, A) }, StreamSession(1)));
+        rig.server.open_stream(conn, stripe, replica(stripe), A, &rig.disk_store).unwrap();
+        rig.send(number, ToReplica::Fence(Fence { stripe, ..fence(5, A) }, StreamSession(1)));
         let _ = rig.replies();
         rig.send(number, ToReplica::CatchUp(catch_up(1, 5, 0, &[COMPLETE])));
         assert_eq!(rig.replies().len(), usize::from(number < 2));

@@ -166,7 +166,7 @@ fn a_truncation_is_answered_once_it_is_durable() {
     let _ = rig.outputs();
     let truncate = |last| {
         let last = Lsn::new(last);
-        ToReplica::Truncate(holdfast_wire::Truncate { volume: VOLUME, epoch: Epoch::new(5), last })
+        ToReplica::Truncate(holdfast_wire::Truncate { stripe: VOLUME, epoch: Epoch::new(5), last })
     };
     rig.send(1, truncate(1));
     assert!(rig.outputs_now().is_empty());

@@ -21,12 +21,12 @@ pub(crate) const HERE: NodeId = NodeId::from_u128(100);
 pub(crate) const A: NodeId = NodeId::from_u128(101);
 pub(crate) const B: NodeId = NodeId::from_u128(102);
 
-pub(crate) fn replica(volume: StripeId) -> ReplicaId {
-    ReplicaId::from_u128(1000 + u128::from(volume.to_bytes()[15]))
+pub(crate) fn replica(stripe: StripeId) -> ReplicaId {
+    ReplicaId::from_u128(1000 + u128::from(stripe.to_bytes()[15]))
 }
 
 pub(crate) fn fence(epoch: u64, node: NodeId) -> Fence {
-    Fence { volume: VOLUME, history: HISTORY, epoch: Epoch::new(epoch), node, encrypted: false }
+    Fence { stripe: VOLUME, history: HISTORY, epoch: Epoch::new(epoch), node, encrypted: false }
 }
 
 pub(crate) fn catch_up(session: u64, epoch: u64, settle: u64, nodes: &[NodeId]) -> CatchUp {
@@ -91,10 +91,10 @@ impl TestNode {
         Self::open(self.disk, self.now_ms, 2)
     }
 
-    pub(crate) fn create(&mut self, volume: StripeId) {
+    pub(crate) fn create(&mut self, stripe: StripeId) {
         let new = NewVolume {
-            volume,
-            replica: replica(volume),
+            stripe,
+            replica: replica(stripe),
             history: HISTORY,
             blocks: BLOCKS,
             encrypted: false,

@@ -24,8 +24,8 @@ fn a_thousand_random_checkpoints_leak_nothing() {
         match rng.below(30) {
             0 if rig.model.volumes.len() > 1 => {
                 let at = rng.below(rig.model.volumes.len() as u64) as usize;
-                let volume = *rig.model.volumes.keys().nth(at).unwrap();
-                rig.remove(volume);
+                let stripe = *rig.model.volumes.keys().nth(at).unwrap();
+                rig.remove(stripe);
             }
             1 if rig.model.volumes.len() < 5 => {
                 rig.add(next_id);
@@ -46,8 +46,8 @@ fn a_thousand_random_checkpoints_leak_nothing() {
     }
     // After all volumes are removed, the disk holds no data and only its reserve of metadata pages.
     let volumes: Vec<StripeId> = rig.model.volumes.keys().copied().collect();
-    for volume in volumes {
-        rig.remove(volume);
+    for stripe in volumes {
+        rig.remove(stripe);
     }
     while rig.store.is_removing() {
         rig.idle();
@@ -133,15 +133,15 @@ fn cut_everywhere(prepare: impl Fn(&mut ModelledStore), change: impl Fn(&mut Mod
 fn power_loss_at_any_operation_leaves_the_old_or_the_new_state() {
     cut_everywhere(
         |rig| {
-            let volume = rig.add(1);
-            rig.write_every(volume, 20, 100, 0xffff);
+            let stripe = rig.add(1);
+            rig.write_every(stripe, 20, 100, 0xffff);
             rig.checkpoint();
         },
         |rig| {
-            let volume = StripeId::from_u128(1);
-            rig.write_every(volume, 61, 30, 0x0ff0);
+            let stripe = StripeId::from_u128(1);
+            rig.write_every(stripe, 61, 30, 0x0ff0);
             for slot in 0..10 {
-                rig.discard(volume, slot * 20);
+                rig.discard(stripe, slot * 20);
             }
             if rig.store.volume(StripeId::from_u128(2)).is_none() {
                 let second = rig.add(2);
@@ -156,14 +156,14 @@ fn power_loss_during_a_removal_loses_and_leaks_nothing() {
     cut_everywhere(
         |rig| {
             rig.add(1);
-            let volume = rig.add(2);
-            rig.write_every(volume, 46, 40, 1);
+            let stripe = rig.add(2);
+            rig.write_every(stripe, 46, 40, 1);
             rig.checkpoint();
         },
         |rig| {
-            let volume = StripeId::from_u128(2);
-            if rig.store.volume(volume).is_some() {
-                rig.remove(volume);
+            let stripe = StripeId::from_u128(2);
+            if rig.store.volume(stripe).is_some() {
+                rig.remove(stripe);
             }
             let mut queue = IoQueue::new();
             rig.store.flush(&mut queue);
@@ -177,11 +177,11 @@ fn power_loss_during_a_removal_loses_and_leaks_nothing() {
 
 #[test]
 fn a_removal_resumes_after_a_restart_and_completes() {
-    let (mut rig, volume) = ModelledStore::with_volume(TestDisk::directory(GIB));
+    let (mut rig, stripe) = ModelledStore::with_volume(TestDisk::directory(GIB));
     // Each slot gets an interior page of its own.
-    rig.write_many(volume, 46 * 200, 400);
+    rig.write_many(stripe, 46 * 200, 400);
     rig.checkpoint();
-    rig.remove(volume);
+    rig.remove(stripe);
     // The volume can be added again while its old replica is being removed.
     rig.add(1);
     rig.checkpoint();
@@ -202,13 +202,13 @@ fn a_removal_resumes_after_a_restart_and_completes() {
 #[test]
 fn back_to_back_checkpoints_do_not_starve_a_removal() {
     for (leaves, in_memory, checkpoints) in [(100, false, 100), (20, true, 10)] {
-        let (mut rig, volume) = ModelledStore::with_volume(TestDisk::directory(GIB));
-        rig.write_every(volume, 46, leaves, 1);
+        let (mut rig, stripe) = ModelledStore::with_volume(TestDisk::directory(GIB));
+        rig.write_every(stripe, 46, leaves, 1);
         rig.checkpoint();
         if !in_memory {
             rig = ModelledStore::open(rig.disk);
         }
-        assert!(rig.store.remove_volume(volume));
+        assert!(rig.store.remove_volume(stripe));
         // Each checkpoint begins before the store can queue any other work.
         (0..checkpoints).for_each(|_| rig.checkpoint());
         assert!(!rig.store.is_removing(), "{leaves} leaves");
@@ -218,8 +218,8 @@ fn back_to_back_checkpoints_do_not_starve_a_removal() {
 
 #[test]
 fn volume_state_survives_a_reopen_with_the_epoch_spans_that_fit() {
-    let (mut rig, volume) = ModelledStore::with_volume(TestDisk::directory(GIB));
-    let state = rig.store.volume_mut(volume).unwrap();
+    let (mut rig, stripe) = ModelledStore::with_volume(TestDisk::directory(GIB));
+    let state = rig.store.volume_mut(stripe).unwrap();
     state.applied = Lsn::new(1000);
     state.applied_epoch = Epoch::new(500);
     state.suspect = true;
@@ -231,7 +231,7 @@ fn volume_state_survives_a_reopen_with_the_epoch_spans_that_fit() {
     expected.epochs = expected.epochs[500 - 157..500].to_vec();
     rig.checkpoint();
     let rig = ModelledStore::open(rig.disk);
-    assert_eq!(rig.store.volume(volume), Some(&expected));
+    assert_eq!(rig.store.volume(stripe), Some(&expected));
     assert!(
         !ModelledStore::open(rig.disk).store.add_volume(volume_state(1)),
         "the volume already exists"
@@ -240,13 +240,13 @@ fn volume_state_survives_a_reopen_with_the_epoch_spans_that_fit() {
 
 #[test]
 fn a_large_sparse_volume_needs_few_pages() {
-    let (mut rig, volume) = ModelledStore::with_volume(TestDisk::directory(GIB));
+    let (mut rig, stripe) = ModelledStore::with_volume(TestDisk::directory(GIB));
     let far = (1u64 << 40) / 65536 - 1;
-    rig.write(volume, 0, 1).unwrap();
+    rig.write(stripe, 0, 1).unwrap();
     rig.checkpoint();
     // The tree grows taller for the first slot beyond it.
-    rig.write(volume, 46 * 200, 1).unwrap();
-    rig.write(volume, far, 3).unwrap();
+    rig.write(stripe, 46 * 200, 1).unwrap();
+    rig.write(stripe, far, 3).unwrap();
     rig.checkpoint();
     let report = rig.fsck();
     assert_eq!((report.volumes[0].map_leaves, report.volumes[0].mapped_slots), (3, 3));
@@ -254,18 +254,18 @@ fn a_large_sparse_volume_needs_few_pages() {
     let model = rig.model.clone();
     let mut rig = ModelledStore::open(rig.disk);
     assert_eq!(rig.contents(), model);
-    assert_eq!(rig.lookup(volume, far - 1), MapLookup::Absent);
-    assert_eq!(rig.lookup(volume, far + 1_000_000), MapLookup::Absent);
+    assert_eq!(rig.lookup(stripe, far - 1), MapLookup::Absent);
+    assert_eq!(rig.lookup(stripe, far + 1_000_000), MapLookup::Absent);
 }
 
 #[test]
 fn a_failed_write_or_sync_latches_and_the_old_state_stays() {
     for fail in [Fail::Write, Fail::Sync] {
-        let (mut rig, volume) = ModelledStore::with_volume(TestDisk::directory(GIB));
-        rig.write(volume, 5, 1).unwrap();
+        let (mut rig, stripe) = ModelledStore::with_volume(TestDisk::directory(GIB));
+        rig.write(stripe, 5, 1).unwrap();
         rig.checkpoint();
         let old = rig.model.clone();
-        rig.write(volume, 6, 1).unwrap();
+        rig.write(stripe, 6, 1).unwrap();
         rig.events.clear();
         rig.disk.fail = Some(fail);
         rig.try_checkpoint();
@@ -283,13 +283,13 @@ fn a_failed_write_or_sync_latches_and_the_old_state_stays() {
 
 #[test]
 fn reads_go_on_while_a_checkpoint_runs() {
-    let (mut rig, volume) = ModelledStore::with_volume(TestDisk::directory(GIB));
-    rig.write_many(volume, 46, 200);
+    let (mut rig, stripe) = ModelledStore::with_volume(TestDisk::directory(GIB));
+    rig.write_many(stripe, 46, 200);
     rig.store.begin_checkpoint(rig.log);
     let mut slot = 0;
     while rig.store.checkpoint.is_some() {
-        let record = rig.model.maps[&volume][&(slot % 200 * 46)];
-        assert_eq!(rig.lookup(volume, slot % 200 * 46), MapLookup::Record(record));
+        let record = rig.model.maps[&stripe][&(slot % 200 * 46)];
+        assert_eq!(rig.lookup(stripe, slot % 200 * 46), MapLookup::Record(record));
         slot += 7;
         rig.turn();
     }
@@ -298,13 +298,13 @@ fn reads_go_on_while_a_checkpoint_runs() {
 
 #[test]
 fn a_pinned_or_new_leaf_stays_cached_and_loads_are_merged() {
-    let (mut rig, volume) = ModelledStore::with_volume(TestDisk::directory(GIB));
-    rig.write_many(volume, 46, 300);
+    let (mut rig, stripe) = ModelledStore::with_volume(TestDisk::directory(GIB));
+    rig.write_many(stripe, 46, 300);
     rig.checkpoint();
     let mut rig = ModelledStore::open(rig.disk);
-    assert_eq!(rig.store.lookup(volume, SlotNo::new(0)), MapLookup::Miss);
-    rig.store.load(volume, SlotNo::new(0));
-    rig.store.load(volume, SlotNo::new(1));
+    assert_eq!(rig.store.lookup(stripe, SlotNo::new(0)), MapLookup::Miss);
+    rig.store.load(stripe, SlotNo::new(0));
+    rig.store.load(stripe, SlotNo::new(1));
     let mut queue = IoQueue::new();
     rig.store.flush(&mut queue);
     assert_eq!(queue.len(), 1, "both loads share one read");
@@ -313,20 +313,20 @@ fn a_pinned_or_new_leaf_stays_cached_and_loads_are_merged() {
     assert_eq!(rig.events.len(), 1);
     rig.events.clear();
     // After the first lookup, only the pin keeps the leaf in the cache.
-    rig.store.lookup(volume, SlotNo::new(0));
-    rig.store.pin(volume, SlotNo::new(0));
+    rig.store.lookup(stripe, SlotNo::new(0));
+    rig.store.pin(stripe, SlotNo::new(0));
     for leaf in 1..300 {
-        assert!(matches!(rig.lookup(volume, leaf * 46), MapLookup::Record(_)));
+        assert!(matches!(rig.lookup(stripe, leaf * 46), MapLookup::Record(_)));
     }
-    assert_ne!(rig.store.lookup(volume, SlotNo::new(0)), MapLookup::Miss);
+    assert_ne!(rig.store.lookup(stripe, SlotNo::new(0)), MapLookup::Miss);
     assert_eq!(
-        rig.store.lookup(volume, SlotNo::new(46)),
+        rig.store.lookup(stripe, SlotNo::new(46)),
         MapLookup::Miss,
         "unpinned leaves were evicted"
     );
-    rig.store.unpin(volume, SlotNo::new(0));
+    rig.store.unpin(stripe, SlotNo::new(0));
     for leaf in 1..300 {
-        rig.lookup(volume, leaf * 46);
+        rig.lookup(stripe, leaf * 46);
     }
-    assert_eq!(rig.store.lookup(volume, SlotNo::new(0)), MapLookup::Miss);
+    assert_eq!(rig.store.lookup(stripe, SlotNo::new(0)), MapLookup::Miss);
 }

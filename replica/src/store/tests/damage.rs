@@ -8,12 +8,12 @@ use super::{
 use holdfast_types::StripeId;
 
 fn prepared() -> (TestDisk, StripeId) {
-    let (mut rig, volume) = ModelledStore::with_volume(TestDisk::directory(1 << 30));
-    rig.write_every(volume, 46, 20, 0xf);
+    let (mut rig, stripe) = ModelledStore::with_volume(TestDisk::directory(1 << 30));
+    rig.write_every(stripe, 46, 20, 0xf);
     rig.checkpoint();
     // The store may still be growing its data file.
     rig.idle();
-    (rig.disk, volume)
+    (rig.disk, stripe)
 }
 
 /// Byte offsets of all metadata pages in use: level, offset, and whether in a map.
@@ -28,7 +28,7 @@ fn pages(store: &SlotStore) -> Vec<(usize, u64, bool)> {
 
 #[test]
 fn a_flipped_bit_in_any_page_is_found() {
-    let (disk, volume) = prepared();
+    let (disk, stripe) = prepared();
     let pages = pages(&ModelledStore::open(disk.fork(0)).store);
     assert!(pages.len() > 24);
     let mut rng = Rng(5);
@@ -47,7 +47,7 @@ fn a_flipped_bit_in_any_page_is_found() {
             // lost.
             let mut rig = ModelledStore::open(damaged);
             let misses =
-                (0..20).filter(|leaf| rig.lookup(volume, leaf * 46) == MapLookup::Miss).count();
+                (0..20).filter(|leaf| rig.lookup(stripe, leaf * 46) == MapLookup::Miss).count();
             assert_eq!(misses, 1);
         }
     }
@@ -55,14 +55,14 @@ fn a_flipped_bit_in_any_page_is_found() {
 
 #[test]
 fn a_stale_or_misplaced_page_is_found() {
-    let (disk, volume) = prepared();
+    let (disk, stripe) = prepared();
     let mut rig = ModelledStore::open(disk);
     rig.model = rig.contents();
     let before = rig.disk.fork(0);
     let leaf = |store: &SlotStore| store.volumes.get(0).unwrap().map.leaf(0);
     let file = rig.store.files.data;
     let old = leaf(&rig.store);
-    rig.write(volume, 0, 1).unwrap();
+    rig.write(stripe, 0, 1).unwrap();
     rig.checkpoint();
     let new = leaf(&rig.store);
     assert_ne!(old.page, new.page);
@@ -72,15 +72,15 @@ fn a_stale_or_misplaced_page_is_found() {
     let offset = rig.store.superblock.page_offset(new.page);
     rig.disk.overwrite(file, offset, &page);
     let mut rig = ModelledStore::open(rig.disk);
-    assert_eq!(rig.lookup(volume, 0), MapLookup::Miss);
-    assert_ne!(rig.lookup(volume, 46), MapLookup::Miss);
+    assert_eq!(rig.lookup(stripe, 0), MapLookup::Miss);
+    assert_ne!(rig.lookup(stripe, 46), MapLookup::Miss);
 }
 
 #[test]
 fn a_flipped_bit_in_a_block_is_found_by_a_deep_check_only_and_can_be_excused() {
-    let (disk, volume) = prepared();
+    let (disk, stripe) = prepared();
     let mut rig = ModelledStore::open(disk);
-    let MapLookup::Record(record) = rig.lookup(volume, 46) else {
+    let MapLookup::Record(record) = rig.lookup(stripe, 46) else {
         panic!("the written slot must be mapped")
     };
     let (_, offset) = rig.store.location(record.phys.unwrap());
@@ -91,7 +91,7 @@ fn a_flipped_bit_in_a_block_is_found_by_a_deep_check_only_and_can_be_excused() {
     let deep = FsckOptions { deep: true, ..FsckOptions::default() };
     let report = fsck(&mut rig.disk.fork(0), &deep).unwrap();
     let block = holdfast_types::BlockNo::new(46 * 16 + 2);
-    assert_eq!(report.faults, [Inconsistency::Block { volume, block }], "block 5 is not present");
+    assert_eq!(report.faults, [Inconsistency::Block { stripe, block }], "block 5 is not present");
     assert_eq!(report.blocks_checked, 80);
     let excused = FsckOptions { skip: &|_, at| at == block, ..deep };
     assert_eq!(fsck(&mut rig.disk.fork(0), &excused).unwrap().faults, []);
@@ -99,9 +99,9 @@ fn a_flipped_bit_in_a_block_is_found_by_a_deep_check_only_and_can_be_excused() {
 
 #[test]
 fn slot_states_that_disagree_with_the_maps_are_found() {
-    let (disk, volume) = prepared();
+    let (disk, stripe) = prepared();
     let mut rig = ModelledStore::open(disk);
-    let MapLookup::Record(record) = rig.lookup(volume, 0) else {
+    let MapLookup::Record(record) = rig.lookup(stripe, 0) else {
         panic!("the written slot must be mapped")
     };
     let (phys, other) = (record.phys.unwrap(), PhysSlot(900));
@@ -111,31 +111,31 @@ fn slot_states_that_disagree_with_the_maps_are_found() {
     let report = fsck(&mut rig.disk, &FsckOptions::default()).unwrap();
     assert_eq!(
         report.faults,
-        [Inconsistency::SlotNotData { phys, volume }, Inconsistency::SlotLeaked(other)]
+        [Inconsistency::SlotNotData { phys, stripe }, Inconsistency::SlotLeaked(other)]
     );
     assert_eq!(
-        ModelledStore::open(rig.disk).lookup(volume, 0),
+        ModelledStore::open(rig.disk).lookup(stripe, 0),
         MapLookup::Miss,
         "an inconsistent leaf is never served"
     );
 
     let (disk, _) = prepared();
     let mut rig = ModelledStore::open(disk);
-    rig.lookup(volume, 46);
+    rig.lookup(stripe, 46);
     // Simulate a bug by bypassing the check in `update`, so that two records name one slot.
     rig.store.slots.set(phys, slots::SlotState::Held);
-    rig.store.update(volume, holdfast_types::SlotNo::new(46), Some(record));
+    rig.store.update(stripe, holdfast_types::SlotNo::new(46), Some(record));
     rig.checkpoint();
     let report = fsck(&mut rig.disk, &FsckOptions::default()).unwrap();
-    assert_eq!(report.faults, [Inconsistency::SlotSharedTwice { phys, volume }]);
+    assert_eq!(report.faults, [Inconsistency::SlotSharedTwice { phys, stripe }]);
 
     let slot = holdfast_types::SlotNo::new(46);
     let lsn = holdfast_types::Lsn::new(99);
-    rig.store.update(volume, slot, Some(MapRecord { lsn, ..record }));
+    rig.store.update(stripe, slot, Some(MapRecord { lsn, ..record }));
     for (fetched, faults) in
-        [(98, vec![Inconsistency::SlotNewer { volume, slot, lsn }]), (99, vec![])]
+        [(98, vec![Inconsistency::SlotNewer { stripe, slot, lsn }]), (99, vec![])]
     {
-        rig.store.volume_mut(volume).unwrap().fetched = holdfast_types::Lsn::new(fetched);
+        rig.store.volume_mut(stripe).unwrap().fetched = holdfast_types::Lsn::new(fetched);
         rig.checkpoint();
         let mut found = fsck(&mut rig.disk, &FsckOptions::default()).unwrap().faults;
         found.retain(|fault| matches!(fault, Inconsistency::SlotNewer { .. }));
@@ -150,12 +150,12 @@ fn slot_states_that_disagree_with_the_maps_are_found() {
 
 #[test]
 fn a_removal_frees_all_but_what_a_damaged_leaf_named() {
-    let (disk, volume) = prepared();
+    let (disk, stripe) = prepared();
     let mut rig = ModelledStore::open(disk);
     let child = rig.store.volumes.get(0).unwrap().map.leaf(3);
     let offset = rig.store.superblock.page_offset(child.page);
     rig.disk.flip("data", offset + 100, 0);
-    rig.remove(volume);
+    rig.remove(stripe);
     for _ in 0..20 {
         rig.idle();
         rig.turn();

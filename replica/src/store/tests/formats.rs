@@ -161,8 +161,8 @@ fn holes_in_a_leftover_ring_do_not_count_as_data_space() {
 
 #[test]
 fn a_device_has_all_its_slots_from_the_start() {
-    let (mut rig, volume) = ModelledStore::with_volume(TestDisk::device(64 << 20));
-    rig.write_every(volume, 1, 100, 0xffff);
+    let (mut rig, stripe) = ModelledStore::with_volume(TestDisk::device(64 << 20));
+    rig.write_every(stripe, 1, 100, 0xffff);
     rig.checkpoint();
     let report = rig.fsck();
     // 64 MiB less 1 MiB for the superblock, 3 MiB for the WAL with its indexes and 2 MiB at the end.

@@ -183,7 +183,7 @@ fn a_volume(fetched: u64) -> (StoredReplica, Box<Page>) {
     let mut page = blank();
     volume.encode(&mut page[..]);
     volume.encode_root(&mut page[..]);
-    let owner = volume.state.volume.to_bytes();
+    let owner = volume.state.stripe.to_bytes();
     let identity = PageIdentity { tree: TreeKind::Catalogue, level: 0, owner, index: 2 };
     seal(&mut page[..], &identity, 12);
     volume.state.epochs.pop();

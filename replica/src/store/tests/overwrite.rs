@@ -119,8 +119,8 @@ fn power_loss_during_an_overwrite_leaves_a_device_rejected_or_formatted() {
 
 #[test]
 fn an_overwrite_of_a_holdfast_disk_can_be_repeated_after_power_loss() {
-    let (mut rig, volume) = ModelledStore::with_volume(TestDisk::device(SIZE));
-    rig.write(volume, 3, 0xffff).unwrap();
+    let (mut rig, stripe) = ModelledStore::with_volume(TestDisk::device(SIZE));
+    rig.write(stripe, 3, 0xffff).unwrap();
     rig.checkpoint();
     let old = rig.store.disk_id();
     let consent = Fingerprint::of_id(old.to_bytes(), DeviceInstance::default());
@@ -159,9 +159,9 @@ fn an_overwrite_of_a_holdfast_disk_can_be_repeated_after_power_loss() {
 /// The host would mistake a guest's RAID or pool metadata at the end of the device for its own.
 #[test]
 fn no_slot_overlaps_the_signature_area_at_the_end_of_a_device() {
-    let (mut rig, volume) = ModelledStore::with_volume(TestDisk::device(SIZE));
+    let (mut rig, stripe) = ModelledStore::with_volume(TestDisk::device(SIZE));
     let mut slots = 0;
-    while rig.write(volume, slots, 0xffff).is_some() {
+    while rig.write(stripe, slots, 0xffff).is_some() {
         slots += 1;
     }
     assert!(slots > 500, "{slots}");

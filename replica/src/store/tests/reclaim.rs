@@ -44,14 +44,14 @@ fn reclaim_all(rig: &mut ModelledStore) -> u64 {
 #[test]
 fn a_freed_slot_keeps_its_space_until_its_checkpoint_is_durable() {
     let mut rig = formatted();
-    let volume = rig.add(1);
+    let stripe = rig.add(1);
     let mut written = Vec::new();
     while rig.store.surplus(0) > 0 {
-        written.push(rig.write(volume, written.len() as u64, 1).unwrap());
+        written.push(rig.write(stripe, written.len() as u64, 1).unwrap());
     }
     rig.checkpoint();
     for slot in 0..written.len() as u64 {
-        rig.discard(volume, slot);
+        rig.discard(stripe, slot);
     }
     let lost = |rig: &ModelledStore| written.iter().any(|slot| rig.disk.punched.contains(&slot.0));
     reclaim_all(&mut rig);
@@ -94,13 +94,13 @@ fn a_punched_slot_is_not_free_until_it_is_reallocated() {
     assert_eq!(rig.store.slots(), slots - holes);
     // All slots can be allocated again. The test disk checks that each has backing space when
     // written.
-    let volume = rig.add(1);
+    let stripe = rig.add(1);
     let mut written = 0;
     loop {
         while rig.store.dirty_bytes() >= rig.store.dirty_limit() {
             rig.checkpoint();
         }
-        match rig.write(volume, written, 1) {
+        match rig.write(stripe, written, 1) {
             Some(_) => written += 1,
             None if rig.store.can_grow() => rig.idle(),
             None => break,

@@ -18,7 +18,7 @@ pub(super) fn options() -> StoreOptions {
 
 pub(super) fn volume_state(id: u128) -> VolumeState {
     VolumeState {
-        volume: StripeId::from_u128(id),
+        stripe: StripeId::from_u128(id),
         replica: ReplicaId::from_u128(id + 1000),
         history: HistoryId::from_u128(id + 2000),
         blocks: 1 << 20,
@@ -61,8 +61,8 @@ impl ModelledStore {
 
     pub(super) fn with_volume(disk: TestDisk) -> (Self, StripeId) {
         let mut rig = Self::new(disk);
-        let volume = rig.add(1);
-        (rig, volume)
+        let stripe = rig.add(1);
+        (rig, stripe)
     }
 
     pub(super) fn open(mut disk: TestDisk) -> Self {
@@ -72,17 +72,17 @@ impl ModelledStore {
 
     pub(super) fn add(&mut self, id: u128) -> StripeId {
         let state = volume_state(id);
-        let volume = state.volume;
+        let stripe = state.stripe;
         assert!(self.store.add_volume(state.clone()));
-        self.model.volumes.insert(volume, state);
-        self.model.maps.insert(volume, BTreeMap::new());
-        volume
+        self.model.volumes.insert(stripe, state);
+        self.model.maps.insert(stripe, BTreeMap::new());
+        stripe
     }
 
-    pub(super) fn remove(&mut self, volume: StripeId) {
-        assert!(self.store.remove_volume(volume));
-        self.model.volumes.remove(&volume);
-        self.model.maps.remove(&volume);
+    pub(super) fn remove(&mut self, stripe: StripeId) {
+        assert!(self.store.remove_volume(stripe));
+        self.model.volumes.remove(&stripe);
+        self.model.maps.remove(&stripe);
     }
 
     /// Submits the store's operations and handles completions. Returns whether any are still in
@@ -115,12 +115,12 @@ impl ModelledStore {
         assert!(self.store.failure.is_none(), "{:?}", self.store.failure);
     }
 
-    pub(super) fn lookup(&mut self, volume: StripeId, slot: u64) -> MapLookup {
+    pub(super) fn lookup(&mut self, stripe: StripeId, slot: u64) -> MapLookup {
         let slot = SlotNo::new(slot);
         loop {
-            match self.store.lookup(volume, slot) {
+            match self.store.lookup(stripe, slot) {
                 MapLookup::Miss => {
-                    self.store.load(volume, slot);
+                    self.store.load(stripe, slot);
                     use StoreEvent::{LeafFailed, LeafLoaded};
                     let has_ended = |it: &_| matches!(it, LeafLoaded { .. } | LeafFailed { .. });
                     while !self.events.iter().any(has_ended) {
@@ -136,8 +136,8 @@ impl ModelledStore {
     }
 
     /// Writes one slot of data into a fresh slot and maps it.
-    pub(super) fn write(&mut self, volume: StripeId, slot: u64, mask: u16) -> Option<PhysSlot> {
-        assert_ne!(self.lookup(volume, slot), MapLookup::Miss);
+    pub(super) fn write(&mut self, stripe: StripeId, slot: u64, mask: u16) -> Option<PhysSlot> {
+        assert_ne!(self.lookup(stripe, slot), MapLookup::Miss);
         let phys = self.store.alloc_run(1)?.start;
         self.lsn += 1;
         let mut data = vec![0; SLOT_BYTES];
@@ -146,7 +146,7 @@ impl ModelledStore {
             if mask & 1 << i != 0 {
                 block[..8].copy_from_slice(&self.lsn.to_le_bytes());
                 let at = BlockNo::new(slot * SLOT_BLOCKS as u64 + i as u64);
-                crcs[i] = bound_crc(block_crc(block), volume, at);
+                crcs[i] = bound_crc(block_crc(block), stripe, at);
             }
         }
         let (file, offset) = self.store.location(phys);
@@ -165,42 +165,42 @@ impl ModelledStore {
             crcs,
             redirects: super::super::Redirects::NONE,
         };
-        self.update(volume, slot, Some(record));
+        self.update(stripe, slot, Some(record));
         Some(phys)
     }
 
     /// Writes `count` slots that are `stride` apart.
-    pub(super) fn write_every(&mut self, volume: StripeId, stride: u64, count: u64, mask: u16) {
-        assert!((0..count).all(|nth| self.write(volume, nth * stride, mask).is_some()));
+    pub(super) fn write_every(&mut self, stripe: StripeId, stride: u64, count: u64, mask: u16) {
+        assert!((0..count).all(|nth| self.write(stripe, nth * stride, mask).is_some()));
     }
 
     /// Like [`Self::write_every`], but with a checkpoint whenever the dirty limit is reached.
-    pub(super) fn write_many(&mut self, volume: StripeId, stride: u64, count: u64) {
+    pub(super) fn write_many(&mut self, stripe: StripeId, stride: u64, count: u64) {
         for nth in 0..count {
             if self.store.dirty_bytes() >= self.store.dirty_limit() {
                 self.checkpoint();
             }
-            self.write(volume, nth * stride, 1).unwrap();
+            self.write(stripe, nth * stride, 1).unwrap();
         }
     }
 
-    pub(super) fn update(&mut self, volume: StripeId, slot: u64, record: Option<MapRecord>) {
-        self.store.update(volume, SlotNo::new(slot), record);
-        let map = self.model.maps.get_mut(&volume).unwrap();
+    pub(super) fn update(&mut self, stripe: StripeId, slot: u64, record: Option<MapRecord>) {
+        self.store.update(stripe, SlotNo::new(slot), record);
+        let map = self.model.maps.get_mut(&stripe).unwrap();
         match record {
             Some(record) => map.insert(slot, record),
             None => map.remove(&slot),
         };
-        let state = self.store.volume_mut(volume).unwrap();
+        let state = self.store.volume_mut(stripe).unwrap();
         state.applied = state.applied.max(Lsn::new(self.lsn));
-        self.model.volumes.insert(volume, state.clone());
+        self.model.volumes.insert(stripe, state.clone());
     }
 
-    pub(super) fn discard(&mut self, volume: StripeId, slot: u64) {
-        if let MapLookup::Record(record) = self.lookup(volume, slot) {
+    pub(super) fn discard(&mut self, stripe: StripeId, slot: u64) {
+        if let MapLookup::Record(record) = self.lookup(stripe, slot) {
             self.lsn += 1;
             let tombstone = MapRecord::tombstone(Lsn::new(self.lsn).max(record.lsn));
-            self.update(volume, slot, Some(tombstone));
+            self.update(stripe, slot, Some(tombstone));
         }
     }
 
@@ -210,10 +210,10 @@ impl ModelledStore {
             return;
         }
         let at = rng.below(self.model.volumes.len() as u64) as usize;
-        let volume = *self.model.volumes.keys().nth(at).unwrap();
+        let stripe = *self.model.volumes.keys().nth(at).unwrap();
         let slot = rng.below(slots);
         match rng.below(10) {
-            0 | 1 => self.discard(volume, slot),
+            0 | 1 => self.discard(stripe, slot),
             2 => {
                 if let Some(run) = self.store.alloc_run(3) {
                     for phys in run.start.0..run.start.0 + u64::from(run.count) {
@@ -225,7 +225,7 @@ impl ModelledStore {
                 }
             }
             _ => {
-                self.write(volume, slot, rng.next_u64() as u16 | 1);
+                self.write(stripe, slot, rng.next_u64() as u16 | 1);
             }
         }
     }
@@ -235,13 +235,13 @@ impl ModelledStore {
         let mut model = Model::default();
         let states: Vec<VolumeState> = self.store.volumes().cloned().collect();
         for state in states {
-            let volume = state.volume;
+            let stripe = state.stripe;
             let mut map = BTreeMap::new();
-            let index = self.store.volumes.index(volume).unwrap();
+            let index = self.store.volumes.index(stripe).unwrap();
             let mut from = 0;
             while let Some(leaf) = self.store.volumes.get(index).unwrap().map.next_leaf(from) {
                 for slot in leaf * 46..(leaf + 1) * 46 {
-                    match self.lookup(volume, slot) {
+                    match self.lookup(stripe, slot) {
                         MapLookup::Record(record) => drop(map.insert(slot, record)),
                         MapLookup::Absent => {}
                         MapLookup::Miss => panic!("leaf {leaf} cannot be read"),
@@ -249,8 +249,8 @@ impl ModelledStore {
                 }
                 from = leaf + 1;
             }
-            model.maps.insert(volume, map);
-            model.volumes.insert(volume, state);
+            model.maps.insert(stripe, map);
+            model.volumes.insert(stripe, state);
         }
         model
     }

@@ -22,10 +22,10 @@ fn small(capacity_mib: u64) -> ModelledStore {
 #[test]
 fn a_freed_slot_is_not_reused_before_its_checkpoint_is_durable() {
     let mut rig = small(16);
-    let volume = rig.add(1);
-    let first = rig.write(volume, 0, 1).unwrap();
+    let stripe = rig.add(1);
+    let first = rig.write(stripe, 0, 1).unwrap();
     rig.checkpoint();
-    let second = rig.write(volume, 0, 2).unwrap();
+    let second = rig.write(stripe, 0, 2).unwrap();
     assert_eq!(rig.store.deferred_slots(), 1);
     // Allocate every available slot. The freed slot must not be among them, either before or during
     // the checkpoint.
@@ -68,7 +68,7 @@ fn slots_taken_but_never_mapped_are_free_after_a_restart() {
 #[test]
 fn promised_slots_can_be_written_however_scattered() {
     let mut rig = small(64);
-    let volume = rig.add(1);
+    let stripe = rig.add(1);
     let promised = rig.store.free_slots();
     assert!(promised > 700, "{promised}");
     for n in 0..promised {
@@ -76,7 +76,7 @@ fn promised_slots_can_be_written_however_scattered() {
             rig.checkpoint();
         }
         // Give each slot its own leaf and interior page.
-        assert!(rig.write(volume, n * 46 * 200, 1).is_some(), "slot {n} of {promised}");
+        assert!(rig.write(stripe, n * 46 * 200, 1).is_some(), "slot {n} of {promised}");
     }
     rig.checkpoint();
     let report = rig.fsck();
@@ -86,7 +86,7 @@ fn promised_slots_can_be_written_however_scattered() {
         if rig.store.dirty_bytes() >= rig.store.dirty_limit() || rig.store.free_slots() == 0 {
             rig.checkpoint();
         }
-        rig.discard(volume, n * 46 * 200);
+        rig.discard(stripe, n * 46 * 200);
     }
     rig.checkpoint();
     assert_eq!(rig.fsck().data_slots, 0);
@@ -131,8 +131,8 @@ fn the_data_file_grows_until_space_runs_out_and_resumes_when_it_returns() {
 #[test]
 fn a_wal_record_can_claim_an_empty_metadata_slot() {
     let mut rig = small(16);
-    let volume = rig.add(1);
-    rig.write(volume, 0, 1).unwrap();
+    let stripe = rig.add(1);
+    rig.write(stripe, 0, 1).unwrap();
     rig.checkpoint();
     // Store a metadata slot without pages, as a checkpoint does when it empties one.
     let empty = PhysSlot(100);
@@ -149,14 +149,14 @@ fn a_wal_record_can_claim_an_empty_metadata_slot() {
 #[test]
 fn a_checkpoint_without_space_for_its_pages_reports_an_error() {
     let mut rig = small(16);
-    let volume = rig.add(1);
+    let stripe = rig.add(1);
     rig.checkpoint();
     let old = rig.model.clone();
     while rig.store.alloc_run(1).is_some() {}
     // Deliberately exceed the dirty limit by far.
     for leaf in 0..400 {
         let record = MapRecord::tombstone(holdfast_types::Lsn::new(1));
-        rig.update(volume, leaf * 46 * 200, Some(record));
+        rig.update(stripe, leaf * 46 * 200, Some(record));
     }
     assert!(rig.store.dirty_bytes() > rig.store.dirty_limit());
     rig.store.begin_checkpoint(rig.log);
@@ -169,12 +169,12 @@ fn a_checkpoint_without_space_for_its_pages_reports_an_error() {
 #[should_panic(expected = "was not taken")]
 fn mapping_a_slot_that_was_not_taken_is_a_programmers_error() {
     let mut rig = small(16);
-    let volume = rig.add(1);
-    rig.write(volume, 0, 1).unwrap();
-    let MapLookup::Record(record) = rig.lookup(volume, 0) else {
+    let stripe = rig.add(1);
+    rig.write(stripe, 0, 1).unwrap();
+    let MapLookup::Record(record) = rig.lookup(stripe, 0) else {
         panic!("the written slot must be mapped")
     };
-    rig.store.update(volume, SlotNo::new(1), Some(record));
+    rig.store.update(stripe, SlotNo::new(1), Some(record));
 }
 
 #[test]

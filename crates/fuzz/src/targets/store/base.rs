@@ -43,8 +43,8 @@ pub(super) struct BaseImage {
 
 impl BaseImage {
     /// Returns the byte that a block is expected to be filled with.
-    pub(super) fn fill(&self, volume: StripeId, block: u64) -> u8 {
-        self.fills.get(&(volume, block)).copied().unwrap_or(0)
+    pub(super) fn fill(&self, stripe: StripeId, block: u64) -> u8 {
+        self.fills.get(&(stripe, block)).copied().unwrap_or(0)
     }
 }
 
@@ -57,22 +57,22 @@ pub(super) fn base(snapshots: bool) -> &'static BaseImage {
 type Fills = BTreeMap<(StripeId, u64), u8>;
 
 /// Returns a write, and records its effect in `fills`.
-fn noted(fills: &mut Fills, volume: StripeId, start: u64, fill: u8, blocks: u64) -> RecordOp {
-    fills.extend((start..start + blocks).map(|block| ((volume, block), fill)));
+fn noted(fills: &mut Fills, stripe: StripeId, start: u64, fill: u8, blocks: u64) -> RecordOp {
+    fills.extend((start..start + blocks).map(|block| ((stripe, block), fill)));
     write(start, fill, blocks)
 }
 
 fn make(snapshots: bool) -> BaseImage {
     let mut rig = FuzzedStore::format();
     let mut fills = BTreeMap::new();
-    for (number, (volume, size)) in (1u8..).zip(VOLUMES) {
-        rig.create(volume, size);
+    for (number, (stripe, size)) in (1u8..).zip(VOLUMES) {
+        rig.create(stripe, size);
         assert!(
-            matches!(rig.fence(volume, EPOCH), Some(Ok(_))),
+            matches!(rig.fence(stripe, EPOCH), Some(Ok(_))),
             "an empty replica refused the fence"
         );
         let mut write_at =
-            |at, fill: u8, len| noted(&mut fills, volume, at, fill + 16 * number, len);
+            |at, fill: u8, len| noted(&mut fills, stripe, at, fill + 16 * number, len);
         // Before the checkpoint: small writes, whole slots, a distant slot and an overwrite.
         let early = vec![
             RecordOp::EpochStart,
@@ -82,31 +82,31 @@ fn make(snapshots: bool) -> BaseImage {
             write_at(4, 4, 1),
             write_at(size - 40, 5, 3),
         ];
-        rig.append(volume, 0, early);
-        rig.append(volume, 6, vec![RecordOp::Discard { range: range(32, 16) }]);
+        rig.append(stripe, 0, early);
+        rig.append(stripe, 6, vec![RecordOp::Discard { range: range(32, 16) }]);
         for block in 32..48 {
-            fills.remove(&(volume, block));
+            fills.remove(&(stripe, block));
         }
     }
-    for (volume, _) in VOLUMES {
-        rig.append(volume, 7, Vec::new());
+    for (stripe, _) in VOLUMES {
+        rig.append(stripe, 7, Vec::new());
     }
     assert!(rig.drain(), "the disk store did not drain");
-    for (number, (volume, size)) in (1u8..).zip(VOLUMES) {
+    for (number, (stripe, size)) in (1u8..).zip(VOLUMES) {
         let mut write_at =
-            |at, fill: u8, len| noted(&mut fills, volume, at, fill + 16 * number, len);
+            |at, fill: u8, len| noted(&mut fills, stripe, at, fill + 16 * number, len);
         let late = vec![
             write_at(3, 6, 1),
             write_at(48, 7, 16),
             write_at(17, 8, 3),
             RecordOp::Resize { blocks: size },
         ];
-        rig.append(volume, 7, late);
-        rig.append(volume, 11, vec![RecordOp::Discard { range: range(64, 20) }]);
+        rig.append(stripe, 7, late);
+        rig.append(stripe, 11, vec![RecordOp::Discard { range: range(64, 20) }]);
         for block in 64..84 {
-            fills.remove(&(volume, block));
+            fills.remove(&(stripe, block));
         }
-        rig.append(volume, COMMITTED, Vec::new());
+        rig.append(stripe, COMMITTED, Vec::new());
     }
     rig.settle();
     let committed = if snapshots { add_snapshots(&mut rig) } else { COMMITTED };
@@ -116,22 +116,22 @@ fn make(snapshots: bool) -> BaseImage {
 /// Leaves each volume with its content, with three snapshots and a revert in the store, and with
 /// an uncommitted deletion and revert in the log. Returns the commit LSN.
 fn add_snapshots(rig: &mut FuzzedStore) -> u64 {
-    let id = |volume: StripeId, nth: u128| {
-        SnapshotId::from_u128(u128::from_be_bytes(volume.to_bytes()) ^ nth << 32)
+    let id = |stripe: StripeId, nth: u128| {
+        SnapshotId::from_u128(u128::from_be_bytes(stripe.to_bytes()) ^ nth << 32)
     };
     let create = |id| RecordOp::Snapshot(SnapshotOp::Create { id, label: [1, 2, 3].into() });
     let revert = |id| RecordOp::Snapshot(SnapshotOp::Revert { id });
-    for (volume, _) in VOLUMES {
-        let (first, second) = (id(volume, 1), id(volume, 2));
+    for (stripe, _) in VOLUMES {
+        let (first, second) = (id(stripe, 1), id(stripe, 2));
         let ops = vec![create(first), write(3, 0xee, 2), create(second), revert(first)];
-        rig.append(volume, COMMITTED, ops);
-        rig.append(volume, COMMITTED + 4, Vec::new());
+        rig.append(stripe, COMMITTED, ops);
+        rig.append(stripe, COMMITTED + 4, Vec::new());
     }
     assert!(rig.drain(), "the disk store did not drain");
-    for (volume, _) in VOLUMES {
-        let delete = RecordOp::Snapshot(SnapshotOp::Delete { id: id(volume, 2) });
-        rig.append(volume, COMMITTED + 4, vec![create(id(volume, 3))]);
-        rig.append(volume, COMMITTED + 5, vec![delete, revert(id(volume, 1))]);
+    for (stripe, _) in VOLUMES {
+        let delete = RecordOp::Snapshot(SnapshotOp::Delete { id: id(stripe, 2) });
+        rig.append(stripe, COMMITTED + 4, vec![create(id(stripe, 3))]);
+        rig.append(stripe, COMMITTED + 5, vec![delete, revert(id(stripe, 1))]);
     }
     COMMITTED + 5
 }

@@ -70,14 +70,14 @@ fn blocks(fill: u8, count: usize) -> Buf {
 
 /// Returns the samples of the codec's tests, and the variants of their fields that those lack.
 fn frames() -> Vec<Frame> {
-    let (volume, replica) = (StripeId::from_u128(3), ReplicaId::from_u128(4));
+    let (stripe, replica) = (StripeId::from_u128(3), ReplicaId::from_u128(4));
     let (tag, session, at) = (StreamTag(40), StreamSession(5), Lsn::new(99));
     let purposes = [
         HelloPurpose::Meta,
         HelloPurpose::Pair,
-        HelloPurpose::CatchUp { volume, replica },
-        HelloPurpose::Volume { volume },
-        HelloPurpose::Reserved { volume, fence: 7, attachment: AttachmentNo::new(5) },
+        HelloPurpose::CatchUp { stripe, replica },
+        HelloPurpose::Volume { stripe },
+        HelloPurpose::Reserved { stripe, fence: 7, attachment: AttachmentNo::new(5) },
     ];
     let (version, from, to) = (PROTOCOL_VERSION, NodeId::from_u128(2), Some(NodeId::from_u128(9)));
     let hello = |purpose| Frame::Hello(Hello { version, cluster: None, from, to, purpose });

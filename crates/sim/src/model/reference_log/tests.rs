@@ -11,7 +11,7 @@ fn append(epoch: u64, prev: (u64, u64), records: &[(u64, u64)]) -> Append {
         op: RecordOp::Resize { blocks: 100 * epoch + lsn },
     };
     Append {
-        volume: StripeId::from_u128(1),
+        stripe: StripeId::from_u128(1),
         history: HistoryId::from_u128(2),
         epoch: Epoch::new(epoch),
         generation: Generation::new(1),

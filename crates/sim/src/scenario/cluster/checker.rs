@@ -82,12 +82,12 @@ impl World {
     /// Like [`Self::volume_on`], unless `report` is of a deleted predecessor on the same disk. The
     /// replica that replaces it is not bound by its log.
     fn volume_listing(&self, report: &VolumeReport, site: ReplicaLocation) -> Option<usize> {
-        let index = self.volume_of(report.volume)?;
+        let index = self.volume_of(report.stripe)?;
         (self.volumes[index].replicas.get(&site) == Some(&report.replica)).then_some(index)
     }
 
-    fn report_of(disk_store: &DiskStore, volume: StripeId) -> Option<VolumeReport> {
-        disk_store.volumes().into_iter().find(|report| report.volume == volume)
+    fn report_of(disk_store: &DiskStore, stripe: StripeId) -> Option<VolumeReport> {
+        disk_store.volumes().into_iter().find(|report| report.stripe == stripe)
     }
 
     /// Checks the grant of an epoch to a node.
@@ -103,7 +103,7 @@ impl World {
 
     /// Starts tracking a new engine.
     pub(super) fn watch_beginning(&mut self, node: usize, host: &EngineHost) {
-        let Some(index) = self.volume_of(host.volume) else { return };
+        let Some(index) = self.volume_of(host.stripe) else { return };
         self.volumes[index].engines.insert((node, host.epoch), WatchedEngine::default());
     }
 
@@ -115,7 +115,7 @@ impl World {
         attached_volume: AttachedVolumeNo,
     ) {
         let Some(host) = process.hosts.get(&attached_volume) else { return };
-        let Some(index) = self.volume_of(host.volume) else { return };
+        let Some(index) = self.volume_of(host.stripe) else { return };
         let site = |member| {
             let spec = process.core.member(attached_volume, member)?;
             Some((member, self.site_of(spec.node, spec.disk)?))
@@ -127,15 +127,15 @@ impl World {
     }
 
     /// Stops tracking an engine.
-    pub(super) fn watch_end(&mut self, node: usize, volume: StripeId, epoch: Epoch) {
-        if let Some(index) = self.volume_of(volume) {
+    pub(super) fn watch_end(&mut self, node: usize, stripe: StripeId, epoch: Epoch) {
+        if let Some(index) = self.volume_of(stripe) {
             self.volumes[index].engines.remove(&(node, epoch));
         }
     }
 
     /// Tracks the client writes and the reports of damage that an engine receives.
     pub(super) fn watch_requests(&mut self, node: usize, engine: &EngineCore, event: &ToEngine) {
-        let Some(index) = self.volume_of(engine.volume()) else { return };
+        let Some(index) = self.volume_of(engine.stripe()) else { return };
         let key = (node, engine.epoch());
         let Some(watched) = self.volumes[index].engines.get_mut(&key) else { return };
         match event {
@@ -165,7 +165,7 @@ impl World {
         engine: &EngineCore,
         commands: &[EngineCommand],
     ) -> Result<(), Violation> {
-        let Some(index) = self.volume_of(engine.volume()) else { return Ok(()) };
+        let Some(index) = self.volume_of(engine.stripe()) else { return Ok(()) };
         let key = (node, engine.epoch());
         let known = self.volumes[index].engines.get(&key).map_or(Lsn::ZERO, |seen| seen.commit);
         for command in commands {
@@ -177,14 +177,14 @@ impl World {
                     self.counters.sent_from_window += u64::from(count > 0 && late);
                     self.watch_encrypted(index, &append.records)?;
                     let sent = self.volumes[index].reference_log.sent(append);
-                    i2_log_matching::check_sent(engine.volume(), sent)?;
+                    i2_log_matching::check_sent(engine.stripe(), sent)?;
                 }
                 EngineCommand::ReadAuthMetadata { .. } => self.counters.polls += 1,
                 EngineCommand::CatchUp { .. } => self.counters.catch_ups += 1,
                 EngineCommand::Serving => self.watch_serving(index, engine.epoch()),
                 EngineCommand::Read { .. } => {
                     let has = |process: &Process| {
-                        process.core.attached_volume_of(engine.volume()).is_some()
+                        process.core.attached_volume_of(engine.stripe()).is_some()
                     };
                     let mut others = self.machines.iter().enumerate();
                     let elsewhere = others.any(|(other, machine)| {
@@ -370,10 +370,10 @@ impl World {
     ) -> Result<(), Violation> {
         match event {
             Event::Ack(ack) => {
-                let Some(index) = self.volume_on(ack.volume, (node, at)) else {
+                let Some(index) = self.volume_on(ack.stripe, (node, at)) else {
                     return Ok(());
                 };
-                let Some(report) = Self::report_of(disk_store, ack.volume) else { return Ok(()) };
+                let Some(report) = Self::report_of(disk_store, ack.stripe) else { return Ok(()) };
                 let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else {
                     return Ok(());
                 };
@@ -382,7 +382,7 @@ impl World {
                 }
             }
             Event::Promised { result: Ok(promise), .. } => {
-                let Some(index) = self.volume_on(promise.volume, (node, at)) else {
+                let Some(index) = self.volume_on(promise.stripe, (node, at)) else {
                     return Ok(());
                 };
                 let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else {
@@ -401,7 +401,7 @@ impl World {
             Event::Truncated { result: Ok(()), .. } | Event::FillDone { result: Ok(()), .. } => {
                 let filled = matches!(event, Event::FillDone { .. });
                 for report in disk_store.volumes() {
-                    let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
+                    let Some(index) = self.volume_on(report.stripe, (node, at)) else { continue };
                     let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else {
                         continue;
                     };
@@ -443,7 +443,7 @@ impl World {
     fn watch_rejoin(&mut self, node: usize, at: usize, disk_store: &DiskStore) {
         let reports = disk_store.volumes();
         for report in &reports {
-            let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
+            let Some(index) = self.volume_on(report.stripe, (node, at)) else { continue };
             let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else { continue };
             if report.last_lsn < held.durable.lsn {
                 held.durable = end_of(report, report.last_lsn);
@@ -461,8 +461,8 @@ impl World {
         message: &FromReplica,
     ) -> Result<(), Violation> {
         let (id, reported) = match message {
-            FromReplica::Ack(ack) => (ack.volume, ack.durable_lsn),
-            FromReplica::Promised(Ok(promise)) => (promise.volume, promise.last_lsn),
+            FromReplica::Ack(ack) => (ack.stripe, ack.durable_lsn),
+            FromReplica::Promised(Ok(promise)) => (promise.stripe, promise.last_lsn),
             _ => return Ok(()),
         };
         let Some(index) = self.volume_of(id) else { return Ok(()) };
@@ -487,7 +487,7 @@ impl World {
             return Ok(());
         };
         for report in disk_store.volumes() {
-            let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
+            let Some(index) = self.volume_on(report.stripe, (node, at)) else { continue };
             let volume = &self.volumes[index];
             i2_log_matching::check_log(node, &volume.reference_log, &report)?;
             i7_applied_is_committed::check_report(node, &volume.reference_log, &report)?;

@@ -68,7 +68,7 @@ impl World {
         });
         let encrypted = self.params.encrypted.is_some();
         for (site, replica) in &replicas {
-            let new = NewVolume { volume: id, replica: *replica, history, blocks, encrypted };
+            let new = NewVolume { stripe: id, replica: *replica, history, blocks, encrypted };
             let shard = self.shard_at(*site);
             if let Some(Ok(tag)) = shard.map(|(core, disk)| {
                 core.call(disk, |core| core.create_clone(disk, &new, origin, read_only, [].into()))
@@ -127,19 +127,19 @@ impl World {
     }
 
     fn put_into_service(&mut self, clone: &PendingClone, rng: &mut SimRng) -> Option<()> {
-        let (volume, index) = (clone.id, self.volumes.len());
+        let (stripe, index) = (clone.id, self.volumes.len());
         if clone.read_only || clone.created < self.params.replicas || !self.in_fault_phase {
             return None;
         }
         let member = |(site, replica): (&ReplicaLocation, &ReplicaId)| {
             let machine = &self.machines[site.0];
-            let (disk, held) = machine.process.as_ref()?.replica(volume, *replica)?;
+            let (disk, held) = machine.process.as_ref()?.replica(stripe, *replica)?;
             let member = ReplicaMember { replica: *replica, node: machine.id, disk, ready: false };
             (!held.suspect).then_some(member)
         };
         let source = self.metadata.catalogue().stripe(self.volumes[clone.source].id)?;
         let create = Command::create(holdfast_meta::NewVolume {
-            id: volume.volume(),
+            id: stripe.volume(),
             name: format!("volume{index}").parse().ok()?,
             size_bytes: clone.blocks * BLOCK_BYTES as u64,
             logical_block_bytes: source.volume.logical_block_bytes,
@@ -152,13 +152,13 @@ impl World {
         // Mark the replicas as ready, so that no node creates them empty. Then consume the first
         // epoch, which belongs to the inherited records.
         for replica in clone.replicas.values().copied() {
-            self.command(&Command::ReplicaReady { stripe: volume, replica });
+            self.command(&Command::ReplicaReady { stripe, replica });
         }
         let home = self.any_node(rng);
         let node = self.machines[home].id;
-        let attached = self.command(&Command::attach(volume.volume(), node));
+        let attached = self.command(&Command::attach(stripe.volume(), node));
         let granted = self.command(&Command::GrantEpoch {
-            volume: volume.volume(),
+            volume: stripe.volume(),
             node,
             expected: Epoch::ZERO,
         });
@@ -172,9 +172,9 @@ impl World {
             secrets: source
                 .secrets
                 .as_ref()
-                .map(|it| it.for_clone(volume, SimRng::new(rng.bits()))),
+                .map(|it| it.for_clone(stripe, SimRng::new(rng.bits()))),
             origin: Some(clone.origin),
-            ..VolumeFacts::new(volume, log, clone.replicas.clone(), home)
+            ..VolumeFacts::new(stripe, log, clone.replicas.clone(), home)
         };
         self.volumes.push(facts);
         self.replace_history(index);
@@ -198,17 +198,17 @@ impl World {
                 .extend(abandoned.filter_map(|id| Some((disk, disk_store.volume_report(*id)?))));
             origins.extend(disk_store.origins().into_iter().map(|origin| (disk, origin)));
         }
-        for volume in process.core.first().unfloored() {
-            if self.operator.abandoned.contains(&volume) {
-                process.core.first().forget_leases(volume);
+        for stripe in process.core.first().unfloored() {
+            if self.operator.abandoned.contains(&stripe) {
+                process.core.first().forget_leases(stripe);
             }
         }
         let now_ms = self.time_at(node).boot_ms;
         for (disk, held) in replicas {
             // A later tick retries.
             let _ = match held.suspect {
-                true => process.core.of_disk(disk).abandon_replica(disk, held.volume, held.replica),
-                false => process.core.of_disk(disk).delete_replica(disk, held.volume, now_ms),
+                true => process.core.of_disk(disk).abandon_replica(disk, held.stripe, held.replica),
+                false => process.core.of_disk(disk).delete_replica(disk, held.stripe, now_ms),
             };
         }
         for (disk, origin) in origins {

@@ -151,7 +151,7 @@ impl World {
     /// Tells the model that a replica has begun a new history, which ends the old one at its last
     /// record.
     pub(super) fn lose_beyond(&mut self, held: &VolumeReport) {
-        let Some(index) = self.volume_of(held.volume) else { return };
+        let Some(index) = self.volume_of(held.stripe) else { return };
         let moment = self.next_moment();
         let facts = &mut self.volumes[index];
         let live = |log: &ReferenceLog| log.live_snapshots().map(|(id, _)| id).collect();

@@ -224,7 +224,7 @@ impl World {
     fn has_lost_state(&self, node: usize, disk_store: &DiskStore) -> bool {
         let site = self.site_of(self.machines[node].id, disk_store.disk_id());
         disk_store.volumes().iter().any(|report| {
-            let volume = self.volumes.iter().find(|volume| volume.id == report.volume);
+            let volume = self.volumes.iter().find(|volume| volume.id == report.stripe);
             let held = volume.and_then(|volume| volume.held.get(&site?));
             held.is_some_and(|held| {
                 report.last_lsn < held.floor() || report.promised < held.promised

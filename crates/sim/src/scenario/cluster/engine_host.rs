@@ -32,7 +32,7 @@ pub(super) struct MemberStream {
 
 /// A simulated node's state for one engine outside the shard core, such as its member streams.
 pub(super) struct EngineHost {
-    pub(super) volume: StripeId,
+    pub(super) stripe: StripeId,
     pub(super) epoch: Epoch,
     pub(super) streams: Vec<MemberStream>,
     /// Members of the set in force.
@@ -109,20 +109,20 @@ impl World {
                 self.close(EndId { conn, dialled: true });
             }
         }
-        process.pending.retain(|_, pending| pending.epoch() != Some((host.volume, host.epoch)));
-        self.watch_end(node, host.volume, host.epoch);
+        process.pending.retain(|_, pending| pending.epoch() != Some((host.stripe, host.epoch)));
+        self.watch_end(node, host.stripe, host.epoch);
         let is_current = self
             .metadata
             .catalogue()
-            .stripe(host.volume)
+            .stripe(host.stripe)
             .is_some_and(|it| it.volume.epoch == host.epoch);
         let checked =
-            crate::invariants::i3_commit_is_forever::check_stop(host.volume, is_current, reason);
+            crate::invariants::i3_commit_is_forever::check_stop(host.stripe, is_current, reason);
         self.pending_violation = self.pending_violation.take().or(checked.err());
         let restart_delay_ns = self.restart_delay_ns(node, reason);
-        process.retry_at_ns.insert(host.volume, self.now_ns() + restart_delay_ns);
+        process.retry_at_ns.insert(host.stripe, self.now_ns() + restart_delay_ns);
         self.trace.note(&[44, node as u64, host.epoch.get()], || {
-            format!("{node}: engine {} of {} is gone", host.epoch, host.volume)
+            format!("{node}: engine {} of {} is gone", host.epoch, host.stripe)
         });
     }
 }

@@ -64,7 +64,7 @@ enum Stage {
 /// A client that has asked for a volume.
 struct WaitingClient {
     negotiated: Negotiated,
-    volume: StripeId,
+    stripe: StripeId,
     since_ns: u64,
     /// The final handshake reply, which is sent once the volume is served.
     welcome: Vec<u8>,
@@ -120,7 +120,7 @@ impl Frontend {
 
     fn waits_for(&self) -> Option<(StripeId, u64)> {
         match &self.stage {
-            Stage::Waiting(waiting) => Some((waiting.volume, waiting.since_ns)),
+            Stage::Waiting(waiting) => Some((waiting.stripe, waiting.since_ns)),
             Stage::Handshake(_) | Stage::Serving(_) => None,
         }
     }
@@ -213,18 +213,18 @@ impl World {
                 self.negotiate(node, process, conn, frontend)
             }
             Stage::Waiting(waiting) => {
-                let WaitingClient { negotiated, volume, welcome, .. } = &mut **waiting;
-                let Some(device) = process.device(*volume, &negotiated.geometry) else {
+                let WaitingClient { negotiated, stripe, welcome, .. } = &mut **waiting;
+                let Some(device) = process.device(*stripe, &negotiated.geometry) else {
                     return PollOutcome::Nothing;
                 };
                 let welcome = std::mem::take(welcome);
                 self.send(EndId { conn, dialled: false }, Packet::Bytes(welcome));
-                let connections = process.connections.entry(*volume).or_default();
+                let connections = process.connections.entry(*stripe).or_default();
                 let peer: Rc<SimPeer> = Rc::clone(&frontend.peer);
                 let pool = self.pool.clone();
                 let transmission = Transmission::new(negotiated, device, connections, peer, pool);
                 self.trace.note(&[75, node as u64, conn.0], || {
-                    format!("{node}: {volume} for the client on {}", conn.0)
+                    format!("{node}: {stripe} for the client on {}", conn.0)
                 });
                 frontend.stage = Stage::Serving(Box::new(transmission));
                 PollOutcome::Moved
@@ -273,12 +273,12 @@ impl World {
         negotiation.sent();
         let any = !output.is_empty();
         if let HandshakeProgress::Done(negotiated) = progress {
-            let name = |volume: &StripeRef<'_>| volume.volume.name.as_str() == negotiated.export;
-            let Some(volume) = exports.volumes().find(name).map(|volume| volume.id) else {
+            let name = |stripe: &StripeRef<'_>| stripe.volume.name.as_str() == negotiated.export;
+            let Some(stripe) = exports.volumes().find(name).map(|stripe| stripe.id) else {
                 return PollOutcome::Over;
             };
             let since_ns = self.now_ns();
-            let waiting = WaitingClient { negotiated, volume, since_ns, welcome: output };
+            let waiting = WaitingClient { negotiated, stripe, since_ns, welcome: output };
             frontend.stage = Stage::Waiting(Box::new(waiting));
             return PollOutcome::Moved;
         }
@@ -378,12 +378,12 @@ impl Process {
     /// Returns the volume's request queue, once it serves at least the size advertised in `told`.
     pub(super) fn request_queue(
         &self,
-        volume: StripeId,
+        stripe: StripeId,
         told: &Geometry,
     ) -> Option<Rc<RequestQueue>> {
         let attached_volume = self
             .core
-            .attached_volume_of(volume)
+            .attached_volume_of(stripe)
             .filter(|attached_volume| self.core.is_serving(*attached_volume))?;
         let request_queue = self.core.request_queue(attached_volume)?;
         (request_queue.geometry().size_bytes >= told.size_bytes).then(|| Rc::clone(request_queue))

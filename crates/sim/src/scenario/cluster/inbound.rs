@@ -75,21 +75,21 @@ impl World {
         let taken = match hello.purpose {
             _ if !wanted => Err("wrong node or protocol version".to_owned()),
             HelloPurpose::Pair => Ok(InboundConn::Pair(from)),
-            HelloPurpose::Stream { volume, replica } => process
+            HelloPurpose::Stream { stripe, replica } => process
                 .core
-                .accept(id, volume, replica)
-                .open_stream(id, volume, replica, from)
+                .accept(id, stripe, replica)
+                .open_stream(id, stripe, replica, from)
                 .map(|()| InboundConn::Stream(replica))
                 .map_err(|refusal| refusal.to_string()),
-            HelloPurpose::CatchUp { volume, replica } => process
+            HelloPurpose::CatchUp { stripe, replica } => process
                 .core
-                .accept(id, volume, replica)
-                .open_source(id, volume, replica, from, hello.version)
+                .accept(id, stripe, replica)
+                .open_source(id, stripe, replica, from, hello.version)
                 .map(|()| InboundConn::Source)
                 .map_err(|refusal| refusal.to_string()),
-            HelloPurpose::Volume { volume } => {
+            HelloPurpose::Volume { stripe } => {
                 let end = EndId { conn, dialled: false };
-                return match self.admit_relay(node, process, conn, from, volume) {
+                return match self.admit_relay(node, process, conn, from, stripe) {
                     Ok(()) => self.send(end, Packet::Welcome(Welcome::Accepted { node: me })),
                     Err(reason) => self.refuse(end, reason),
                 };

@@ -85,8 +85,8 @@ impl World {
                 self.count_answer(node, &answer);
                 process.core.arrived(ToShard::Answer(pull, answer));
             }
-            (ConnectionPurpose::Relay(volume), Packet::Bytes(bytes)) => {
-                if let Err(why) = Self::relay_receives(process, volume, &bytes) {
+            (ConnectionPurpose::Relay(stripe), Packet::Bytes(bytes)) => {
+                if let Err(why) = Self::relay_receives(process, stripe, &bytes) {
                     self.close(EndId { conn, dialled: true });
                     self.outbound_closed(node, process, conn, &why);
                 }
@@ -126,7 +126,7 @@ impl World {
                 self.renew_leases(node, process);
             }
             ConnectionPurpose::Pull(pull) => process.core.arrived(ToShard::SourceUp(pull)),
-            ConnectionPurpose::Relay(volume) => Self::relay_up(process, volume),
+            ConnectionPurpose::Relay(stripe) => Self::relay_up(process, stripe),
         }
     }
 
@@ -162,7 +162,7 @@ impl World {
             ConnectionPurpose::Pull(pull) => {
                 process.core.arrived(ToShard::SourceDown(pull, cause.to_owned()));
             }
-            ConnectionPurpose::Relay(volume) => self.relay_down(node, process, volume),
+            ConnectionPurpose::Relay(stripe) => self.relay_down(node, process, stripe),
         }
     }
 

@@ -182,20 +182,20 @@ impl Process {
     /// The replicas of a volume here, and their disks.
     pub(super) fn replicas(
         &self,
-        volume: StripeId,
+        stripe: StripeId,
     ) -> impl Iterator<Item = (DiskId, VolumeReport)> {
         let disk_stores = self.core.disk_stores().map(|(_, disk_store)| disk_store);
         disk_stores.filter_map(move |disk_store| {
-            Some((disk_store.disk_id(), disk_store.volume_report(volume)?))
+            Some((disk_store.disk_id(), disk_store.volume_report(stripe)?))
         })
     }
 
     pub(super) fn replica(
         &self,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
     ) -> Option<(DiskId, VolumeReport)> {
-        self.replicas(volume).find(|(_, held)| held.replica == replica)
+        self.replicas(stripe).find(|(_, held)| held.replica == replica)
     }
 
     /// Returns whether the process has marked a disk as failed.

@@ -96,14 +96,14 @@ impl World {
             Fault::DeclareLoss => self.declare_loss(rng),
             Fault::RestoreMetadata => self.restore_metadata(rng),
             Fault::MoveEngine => {
-                let (volume, to) = (self.volumes[self.any_volume(rng)].id, self.machines[node].id);
-                self.command(&Command::MoveEngine { volume: volume.volume(), to });
+                let (stripe, to) = (self.volumes[self.any_volume(rng)].id, self.machines[node].id);
+                self.command(&Command::MoveEngine { volume: stripe.volume(), to });
             }
             Fault::Relay => {
-                let (volume, node) =
+                let (stripe, node) =
                     (self.volumes[self.any_volume(rng)].id, self.machines[node].id);
                 self.command(&Command::Relay {
-                    volume: volume.volume(),
+                    volume: stripe.volume(),
                     node,
                     relays: rng.percent(RELAYS_PERCENT),
                 });

@@ -169,7 +169,7 @@ impl World {
                     continue;
                 }
                 self.counters.streams_between_shards += u64::from(stream.node == node);
-                let purpose = HelloPurpose::Stream { volume: host.volume, replica: stream.replica };
+                let purpose = HelloPurpose::Stream { stripe: host.stripe, replica: stream.replica };
                 let what = ConnectionPurpose::Stream(*attached_volume, stream.member);
                 let conn = self.dial(node, process, stream.node, purpose, what);
                 stream.link = MemberStreamState::Dialled(conn);
@@ -184,12 +184,12 @@ impl World {
         node: usize,
         process: &mut Process,
         pull: PullId,
-        volume: StripeId,
+        stripe: StripeId,
         source: CatchUpSource,
     ) {
         match self.node_of(source.node) {
             Some(peer) => {
-                let purpose = HelloPurpose::CatchUp { volume, replica: source.replica };
+                let purpose = HelloPurpose::CatchUp { stripe, replica: source.replica };
                 self.dial(node, process, peer, purpose, ConnectionPurpose::Pull(pull));
             }
             None => {

@@ -36,11 +36,11 @@ impl World {
                 }
                 let slots = held.blocks.div_ceil(SLOT_BLOCKS as u64);
                 let found = digest(&mut store, &mut disk, |store, tag| {
-                    store.digest(tag, held.volume, held.commit_lsn, SlotNo::new(0), slots);
+                    store.digest(tag, held.stripe, held.commit_lsn, SlotNo::new(0), slots);
                 })?;
                 if let Err(error @ ReadError::Corrupt { .. }) = found {
                     let what =
-                        format!("{} on node {node}, after a crash in a catch-up", held.volume);
+                        format!("{} on node {node}, after a crash in a catch-up", held.stripe);
                     return Err(not_comparable(&what, &error));
                 }
             }

@@ -49,7 +49,7 @@ impl World {
         let (node, volume) = (self.any_node(rng), self.any_volume(rng));
         let at = rng.within(0..self.params.disks as u64) as usize;
         let disk = self.machines[node].drives[at].id;
-        let volume = self.volumes[volume].id;
+        let stripe = self.volumes[volume].id;
         let tags = || "fast".parse().into_iter().collect::<Tags>();
         let command = match rng.within(0..5) {
             0 => {
@@ -70,11 +70,11 @@ impl World {
                 let tags = if rng.percent(50) { tags() } else { Tags::new() };
                 let zones = if rng.percent(50) { ZonePolicy::Hard } else { ZonePolicy::Soft };
                 Command::SetPlacementRules {
-                    volume: volume.volume(),
+                    volume: stripe.volume(),
                     rules: PlacementRules { tags, zones },
                 }
             }
-            _ => Command::Rebalance { volume: Some(volume.volume()), wanted: true },
+            _ => Command::Rebalance { volume: Some(stripe.volume()), wanted: true },
         };
         self.command(&command);
     }

@@ -49,7 +49,7 @@ impl RequestPurpose {
     /// Returns the volume and epoch on which a replica set change depends.
     pub(super) fn epoch(&self) -> Option<(StripeId, Epoch)> {
         match &self.command {
-            Command::ChangeSet { stripe: volume, epoch, .. } => Some((*volume, *epoch)),
+            Command::ChangeSet { stripe, epoch, .. } => Some((*stripe, *epoch)),
             _ => None,
         }
     }
@@ -226,15 +226,15 @@ impl World {
             (Command::HandOver { volume, .. }, answer) => {
                 self.handed_over(process, volume.first_stripe(), answer.is_ok());
             }
-            (Command::ChangeSet { stripe: volume, generation, .. }, answer)
+            (Command::ChangeSet { stripe, generation, .. }, answer)
                 if pending.attached_volume.is_none() =>
             {
-                self.rejoin_answered(node, process, (*volume, *generation), answer);
+                self.rejoin_answered(node, process, (*stripe, *generation), answer);
             }
-            (Command::ChangeSet { stripe: volume, generation, .. }, answer) => {
+            (Command::ChangeSet { stripe, generation, .. }, answer) => {
                 let Some(attached_volume) = pending.attached_volume else { return Ok(()) };
                 let Some(host) = process.hosts.get_mut(&attached_volume) else { return Ok(()) };
-                assert_eq!(host.volume, *volume, "the reply is for another volume's engine");
+                assert_eq!(host.stripe, *stripe, "the reply is for another volume's engine");
                 let answer = set_in_force(host, *generation, answer);
                 let (shard, attached_volume) = attached_volume.split();
                 return self.with_core(node, process, shard, |core, shard_io| {
@@ -256,7 +256,7 @@ impl World {
         members: Vec<ReplicaId>,
     ) {
         let Some(host) = process.hosts.get(&attached_volume) else { return };
-        let (stripe, epoch) = (host.volume, host.epoch);
+        let (stripe, epoch) = (host.stripe, host.epoch);
         self.counters.shrinks_for_space += u64::from(members.len() + 1 < host.voters.len());
         let good = |view: &MemberView| view.link == Stage::Streaming && !view.slow;
         let engine = process.core.engine(attached_volume).into_iter();

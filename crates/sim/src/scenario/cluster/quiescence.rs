@@ -198,12 +198,12 @@ impl World {
                 self.volumes[index].home = up;
             }
             let node = self.machines[self.volumes[index].home].id;
-            let volume = self.volumes[index].id;
-            let relays: Vec<_> = self.metadata.catalogue().relays(volume.volume()).collect();
-            self.command(&Command::attach(volume.volume(), node));
+            let stripe = self.volumes[index].id;
+            let relays: Vec<_> = self.metadata.catalogue().relays(stripe.volume()).collect();
+            self.command(&Command::attach(stripe.volume(), node));
             // Attaching removed the relays, but clients must be served through them too.
             for node in relays {
-                self.command(&Command::Relay { volume: volume.volume(), node, relays: true });
+                self.command(&Command::Relay { volume: stripe.volume(), node, relays: true });
             }
         }
         self.publish_catalogue();
@@ -433,12 +433,12 @@ impl World {
         disk: &mut SimDisk,
     ) -> Result<(), Violation> {
         for report in disk_store.volumes() {
-            let Some(index) = self.volume_of(report.volume) else { continue };
+            let Some(index) = self.volume_of(report.stripe) else { continue };
             let volume = &self.volumes[index];
             let (epoch, committed) = (report.promised.next(), volume.reference_log.committed());
             let node = self.machines[volume.home].id;
             let fence = Fence {
-                volume: volume.id,
+                stripe: volume.id,
                 history: report.history,
                 epoch,
                 node,
@@ -449,7 +449,7 @@ impl World {
                 events.iter().any(|event| matches!(event, Event::Promised { .. }))
             })?;
             disk_store.append(Append {
-                volume: volume.id,
+                stripe: volume.id,
                 history: report.history,
                 epoch,
                 generation: Generation::new(1),

@@ -86,7 +86,7 @@ impl World {
             process.core.set_read_zones(attached_volume, zones);
         }
         let host = EngineHost {
-            volume: stripe.id,
+            stripe: stripe.id,
             epoch: stripe.volume.epoch,
             streams: process
                 .core
@@ -283,9 +283,9 @@ impl World {
         tag: Tag,
         result: &Result<(), DiskStoreError>,
     ) {
-        let Some((volume, replica)) = process.creating.remove(&tag) else { return };
+        let Some((stripe, replica)) = process.creating.remove(&tag) else { return };
         if result.is_ok() {
-            self.ask(node, process, Command::ReplicaReady { stripe: volume, replica }, None);
+            self.ask(node, process, Command::ReplicaReady { stripe, replica }, None);
         }
     }
 }

@@ -29,7 +29,7 @@ impl World {
         command: Command,
     ) {
         let own = process.pending.values().filter(|pending| pending.attached_volume.is_none());
-        if !own.filter_map(RequestPurpose::epoch).any(|(volume, _)| volume == id) {
+        if !own.filter_map(RequestPurpose::epoch).any(|(stripe, _)| stripe == id) {
             self.ask(node, process, command, None);
         }
     }

@@ -80,24 +80,24 @@ impl Process {
     /// Returns the device for a volume's local clients: the engine's request queue or a relay.
     pub(super) fn device(
         &self,
-        volume: StripeId,
+        stripe: StripeId,
         advertised: &Geometry,
     ) -> Option<Rc<dyn BlockDevice>> {
-        if let Some(request_queue) = self.request_queue(volume, advertised) {
+        if let Some(request_queue) = self.request_queue(stripe, advertised) {
             return Some(request_queue);
         }
-        let relayed = self.routes.relayed.get(&volume)?;
+        let relayed = self.routes.relayed.get(&stripe)?;
         let relay: Rc<dyn BlockDevice> = relayed.relay.clone();
         (relay.geometry().size_bytes >= advertised.size_bytes).then_some(relay)
     }
 
     /// Returns the connection over which this node relays a volume.
-    pub(super) fn relay_conn(&self, volume: StripeId) -> Option<NetConn> {
-        self.routes.relayed.get(&volume)?.conn
+    pub(super) fn relay_conn(&self, stripe: StripeId) -> Option<NetConn> {
+        self.routes.relayed.get(&stripe)?.conn
     }
 
-    fn is_leaving(&self, volume: StripeId) -> bool {
-        let leaving = self.routes.leaving.get(&volume);
+    fn is_leaving(&self, stripe: StripeId) -> bool {
+        let leaving = self.routes.leaving.get(&stripe);
         leaving.is_some_and(|leaving| leaving.step != HandOverStep::Resting)
     }
 }
@@ -149,27 +149,27 @@ impl World {
     }
 
     /// Disconnects all clients and relays of a volume that was detached or attached elsewhere.
-    fn disconnect_clients(&mut self, process: &mut Process, volume: StripeId) {
-        self.hang_up_relay(process, volume);
-        process.routes.relayed.remove(&volume);
-        process.routes.leaving.remove(&volume);
-        if process.routes.offered.remove(&volume).is_some()
-            && let Some(clients) = process.connections.remove(&volume)
+    fn disconnect_clients(&mut self, process: &mut Process, stripe: StripeId) {
+        self.hang_up_relay(process, stripe);
+        process.routes.relayed.remove(&stripe);
+        process.routes.leaving.remove(&stripe);
+        if process.routes.offered.remove(&stripe).is_some()
+            && let Some(clients) = process.connections.remove(&stripe)
         {
             clients.close();
         }
-        self.close_nodes(process, volume);
+        self.close_nodes(process, stripe);
     }
 
-    fn close_nodes(&mut self, process: &mut Process, volume: StripeId) {
-        let gone = process.routes.nodes.extract_if(.., |(of, _), _| *of == volume);
+    fn close_nodes(&mut self, process: &mut Process, stripe: StripeId) {
+        let gone = process.routes.nodes.extract_if(.., |(of, _), _| *of == stripe);
         gone.for_each(|(_, connections)| connections.close());
         process.needs_turn = true;
     }
 
     /// Closes a relay's connection, so that it reconnects.
-    fn hang_up_relay(&mut self, process: &mut Process, volume: StripeId) {
-        let Some(relayed) = process.routes.relayed.get_mut(&volume) else { return };
+    fn hang_up_relay(&mut self, process: &mut Process, stripe: StripeId) {
+        let Some(relayed) = process.routes.relayed.get_mut(&stripe) else { return };
         relayed.dial_at_ns = 0;
         if let Some(conn) = relayed.conn.take() {
             relayed.relay.core().borrow_mut().disconnected();
@@ -209,16 +209,16 @@ impl World {
     /// Advances the pending engine moves.
     fn advance_moves(&mut self, node: usize, process: &mut Process) {
         let now_ns = self.now_ns();
-        for volume in process.routes.leaving.keys().copied().collect::<Vec<_>>() {
-            let clients = process.connections.entry(volume).or_default().clone();
+        for stripe in process.routes.leaving.keys().copied().collect::<Vec<_>>() {
+            let clients = process.connections.entry(stripe).or_default().clone();
             let is_at_rest = is_ready(clients.quiesced())
                 && process
                     .routes
                     .nodes
                     .iter()
-                    .filter(|((of, _), _)| *of == volume)
+                    .filter(|((of, _), _)| *of == stripe)
                     .all(|(_, connections)| connections.is_empty());
-            let Some(leaving) = process.routes.leaving.get_mut(&volume) else { continue };
+            let Some(leaving) = process.routes.leaving.get_mut(&stripe) else { continue };
             let late = now_ns >= leaving.until_ns;
             match leaving.step {
                 HandOverStep::Pausing if is_at_rest => {
@@ -227,28 +227,28 @@ impl World {
                     self.ask(
                         node,
                         process,
-                        Command::HandOver { volume: volume.volume(), epoch, to },
+                        Command::HandOver { volume: stripe.volume(), epoch, to },
                         None,
                     );
                 }
                 HandOverStep::Pausing | HandOverStep::Asking if late => {
-                    self.abandon_move(process, volume)
+                    self.abandon_move(process, stripe)
                 }
-                HandOverStep::Resting if late => drop(process.routes.leaving.remove(&volume)),
+                HandOverStep::Resting if late => drop(process.routes.leaving.remove(&stripe)),
                 _ => {}
             }
         }
     }
 
     /// Abandons a move until the next attempt.
-    fn abandon_move(&mut self, process: &mut Process, volume: StripeId) {
+    fn abandon_move(&mut self, process: &mut Process, stripe: StripeId) {
         let now_ns = self.now_ns();
-        if let Some(leaving) = process.routes.leaving.get_mut(&volume) {
+        if let Some(leaving) = process.routes.leaving.get_mut(&stripe) {
             (leaving.step, leaving.until_ns) = (HandOverStep::Resting, now_ns + MOVE_RETRY_NS);
         }
         // Offering the device again resumes the clients.
-        process.routes.offered.remove(&volume);
-        process.routes.nodes.retain(|(of, _), _| *of != volume);
+        process.routes.offered.remove(&stripe);
+        process.routes.nodes.retain(|(of, _), _| *of != stripe);
         process.needs_turn = true;
     }
 
@@ -263,9 +263,9 @@ impl World {
     }
 
     /// Handles the metadata group's reply to a handover.
-    pub(super) fn handed_over(&mut self, process: &mut Process, volume: StripeId, accepted: bool) {
-        if !accepted && process.is_leaving(volume) {
-            self.abandon_move(process, volume);
+    pub(super) fn handed_over(&mut self, process: &mut Process, stripe: StripeId, accepted: bool) {
+        if !accepted && process.is_leaving(stripe) {
+            self.abandon_move(process, stripe);
         }
     }
 
@@ -279,15 +279,15 @@ impl World {
         let mut moved = self.offer(process);
         let me = self.machines[node].id;
         let volumes: Vec<StripeId> = process.routes.relayed.keys().copied().collect();
-        for volume in volumes {
-            let Some(relayed) = process.routes.relayed.get(&volume) else { continue };
+        for stripe in volumes {
+            let Some(relayed) = process.routes.relayed.get(&stripe) else { continue };
             // The relay is unused once its clients have switched to the local engine.
             if relayed.engine == me
                 && relayed.relay.core().borrow().is_idle()
                 && Rc::strong_count(&relayed.relay) == 1
             {
-                self.hang_up_relay(process, volume);
-                process.routes.relayed.remove(&volume);
+                self.hang_up_relay(process, stripe);
+                process.routes.relayed.remove(&stripe);
                 continue;
             }
             let Some(conn) = relayed.conn.filter(|conn| process.outbound[conn].welcomed) else {
@@ -314,17 +314,17 @@ impl World {
 
     fn offer(&mut self, process: &mut Process) -> bool {
         let mut any = false;
-        for volume in process.connections.keys().copied().collect::<Vec<_>>() {
+        for stripe in process.connections.keys().copied().collect::<Vec<_>>() {
             let advertised = geometry(0, 0);
-            let Some(device) = process.device(volume, &advertised) else { continue };
-            let offered = process.routes.offered.get(&volume);
-            if process.is_leaving(volume) && process.request_queue(volume, &advertised).is_some()
+            let Some(device) = process.device(stripe, &advertised) else { continue };
+            let offered = process.routes.offered.get(&stripe);
+            if process.is_leaving(stripe) && process.request_queue(stripe, &advertised).is_some()
                 || offered.is_some_and(|offered| Rc::ptr_eq(offered, &device))
             {
                 continue;
             }
-            process.connections.entry(volume).or_default().resume_with(device.clone());
-            process.routes.offered.insert(volume, device);
+            process.connections.entry(stripe).or_default().resume_with(device.clone());
+            process.routes.offered.insert(stripe, device);
             any = true;
         }
         any
@@ -336,28 +336,28 @@ impl World {
         let waits =
             |relayed: &RelayedVolume| relayed.conn.is_none() && now_ns >= relayed.dial_at_ns;
         let relayed = process.routes.relayed.iter().filter(|(_, relayed)| waits(relayed));
-        let wanted: Vec<_> = relayed.map(|(volume, relayed)| (*volume, relayed.engine)).collect();
-        for (volume, engine) in wanted {
+        let wanted: Vec<_> = relayed.map(|(stripe, relayed)| (*stripe, relayed.engine)).collect();
+        for (stripe, engine) in wanted {
             let Some(peer) = self.node_of(engine) else { continue };
-            let purpose = HelloPurpose::Volume { volume };
-            let conn = self.dial(node, process, peer, purpose, ConnectionPurpose::Relay(volume));
-            if let Some(relayed) = process.routes.relayed.get_mut(&volume) {
+            let purpose = HelloPurpose::Volume { stripe };
+            let conn = self.dial(node, process, peer, purpose, ConnectionPurpose::Relay(stripe));
+            if let Some(relayed) = process.routes.relayed.get_mut(&stripe) {
                 relayed.conn = Some(conn);
             }
         }
     }
 
     /// Tells a relay that the engine's node has accepted its connection.
-    pub(super) fn relay_up(process: &mut Process, volume: StripeId) {
-        if let Some(relayed) = process.routes.relayed.get(&volume) {
+    pub(super) fn relay_up(process: &mut Process, stripe: StripeId) {
+        if let Some(relayed) = process.routes.relayed.get(&stripe) {
             relayed.relay.core().borrow_mut().connected();
         }
     }
 
     /// Tells a relay that its connection was refused or lost, and schedules a retry.
-    pub(super) fn relay_down(&mut self, node: usize, process: &mut Process, volume: StripeId) {
+    pub(super) fn relay_down(&mut self, node: usize, process: &mut Process, stripe: StripeId) {
         let at_ns = self.now_ns() + self.machines[node].rng.within(REDIAL_NS);
-        if let Some(relayed) = process.routes.relayed.get_mut(&volume) {
+        if let Some(relayed) = process.routes.relayed.get_mut(&stripe) {
             relayed.relay.core().borrow_mut().disconnected();
             (relayed.conn, relayed.dial_at_ns) = (None, at_ns);
         }
@@ -366,10 +366,10 @@ impl World {
     /// Passes bytes from the engine's node to a relay.
     pub(super) fn relay_receives(
         process: &mut Process,
-        volume: StripeId,
+        stripe: StripeId,
         bytes: &[u8],
     ) -> Result<(), String> {
-        let Some(relayed) = process.routes.relayed.get(&volume) else { return Ok(()) };
+        let Some(relayed) = process.routes.relayed.get(&stripe) else { return Ok(()) };
         let mut core = relayed.relay.core().borrow_mut();
         let mut left = bytes;
         while !left.is_empty() {
@@ -386,21 +386,21 @@ impl World {
         process: &mut Process,
         conn: NetConn,
         from: NodeId,
-        volume: StripeId,
+        stripe: StripeId,
     ) -> Result<(), String> {
         let me = self.machines[node].id;
-        let known = process.view.stripe(volume);
+        let known = process.view.stripe(stripe);
         let here = known.is_some_and(|known| known.volume.attached.is_some_and(|at| at.node == me));
         let relays =
-            from == me || process.view.relays(volume.volume()).any(|relays| relays == from);
+            from == me || process.view.relays(stripe.volume()).any(|relays| relays == from);
         let advertised = geometry(0, 0);
-        let request_queue = process.request_queue(volume, &advertised).filter(|_| here && relays);
-        let Some(request_queue) = request_queue.filter(|_| !process.is_leaving(volume)) else {
+        let request_queue = process.request_queue(stripe, &advertised).filter(|_| here && relays);
+        let Some(request_queue) = request_queue.filter(|_| !process.is_leaving(stripe)) else {
             return Err("the volume is not served here, or not to that node".to_owned());
         };
         let geometry = Geometry { size_bytes: u64::MAX, ..request_queue.geometry() };
         let negotiated = Negotiated {
-            export: volume.to_string(),
+            export: stripe.to_string(),
             geometry,
             mode: Mode::Extended,
             contexts: Contexts { allocation: true },
@@ -410,7 +410,7 @@ impl World {
         };
         let connections = Connections::new();
         // Requests on the relay's previous connection must not execute after those on this one.
-        if let Some(older) = process.routes.nodes.insert((volume, from), connections.clone()) {
+        if let Some(older) = process.routes.nodes.insert((stripe, from), connections.clone()) {
             older.close();
         }
         let frontend =

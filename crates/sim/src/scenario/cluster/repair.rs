@@ -168,7 +168,7 @@ impl World {
             held.extend(replicas.map(|report| report.replica));
             for host in process.hosts.values() {
                 let level =
-                    process.core.attached_volume_of(host.volume).and_then(|attached_volume| {
+                    process.core.attached_volume_of(host.stripe).and_then(|attached_volume| {
                         let engine = process.core.engine(attached_volume)?;
                         let commit = engine.commit_lsn();
                         let level = engine.status().filter(|member| {
@@ -180,7 +180,7 @@ impl World {
                         let replicas = replicas.map(|spec| spec.replica).collect();
                         (engine.state() == StateName::Serving).then_some(replicas)
                     });
-                observed.served.extend(level.map(|level| (host.volume, level)));
+                observed.served.extend(level.map(|level| (host.stripe, level)));
             }
         }
         let mut still = BTreeMap::new();
@@ -222,10 +222,10 @@ impl World {
     /// Updates the model and the counters after a repair command.
     fn note_repair_command(&mut self, command: &Command) {
         match command {
-            Command::AddReplica { stripe: volume, member, .. }
-            | Command::MoveWithinNode { stripe: volume, member, .. } => {
+            Command::AddReplica { stripe, member, .. }
+            | Command::MoveWithinNode { stripe, member, .. } => {
                 let (Some(index), Some(site)) =
-                    (self.volume_of(*volume), self.site_of(member.node, member.disk))
+                    (self.volume_of(*stripe), self.site_of(member.node, member.disk))
                 else {
                     return;
                 };
@@ -238,8 +238,8 @@ impl World {
                 volume.replicas.insert(site, member.replica);
                 volume.held.insert(site, ReplicaPromises::default());
             }
-            Command::DropReplica { stripe: volume, replica, .. } => {
-                let Some(index) = self.volume_of(*volume) else { return };
+            Command::DropReplica { stripe, replica, .. } => {
+                let Some(index) = self.volume_of(*stripe) else { return };
                 self.counters.replicas_dropped += 1;
                 let volume = &mut self.volumes[index];
                 volume.replicas.retain(|_, held| held != replica);

@@ -19,7 +19,7 @@ impl World {
             return;
         }
         for retired in candidates(&process.view, process, me) {
-            let DroppedReplica { stripe: volume, copy } = retired;
+            let DroppedReplica { stripe, copy } = retired;
             let disk_store = process
                 .core
                 .disk_stores()
@@ -30,19 +30,19 @@ impl World {
                 continue;
             };
             if let Some(held) =
-                disk_store.volume_report(volume).filter(|it| it.replica == copy.replica)
+                disk_store.volume_report(stripe).filter(|it| it.replica == copy.replica)
             {
                 let now = self.metadata.catalogue();
-                if now.retired(copy.disk, (volume, copy.replica), held.suspect).is_none() {
+                if now.retired(copy.disk, (stripe, copy.replica), held.suspect).is_none() {
                     continue;
                 }
                 let answers = |peer: usize| {
                     self.machines[peer].state == MachineState::Up
                         && self.net.conditions().connects(node, peer)
                 };
-                let others = self.replicas_on((node, process), volume, answers);
+                let others = self.replicas_on((node, process), stripe, answers);
                 let others: Vec<_> = others.iter().map(state).collect();
-                match now.may_delete(volume, &state(&held), &others) {
+                match now.may_delete(stripe, &state(&held), &others) {
                     Ok(()) => {
                         self.delete(node, process, retired, &held);
                         continue;
@@ -54,7 +54,7 @@ impl World {
             self.propose_once(
                 node,
                 process,
-                Command::ReplicaGone { stripe: volume, replica: copy.replica },
+                Command::ReplicaGone { stripe, replica: copy.replica },
             );
         }
     }
@@ -66,15 +66,15 @@ impl World {
         retired: DroppedReplica,
         held: &VolumeReport,
     ) {
-        let DroppedReplica { stripe: volume, copy } = retired;
-        if let Some(index) = self.volume_of(volume).filter(|_| state(held).intact) {
-            let all = self.replicas_on((node, process), volume, |_| true);
+        let DroppedReplica { stripe, copy } = retired;
+        if let Some(index) = self.volume_of(stripe).filter(|_| state(held).intact) {
+            let all = self.replicas_on((node, process), stripe, |_| true);
             let others = all.iter().filter(|it| it.replica != copy.replica && state(it).intact);
             let others: Vec<_> = others.map(|it| end_of(it, it.last_lsn)).collect();
             let (reference_log, end) =
                 (&self.volumes[index].reference_log, end_of(held, held.last_lsn));
             let kept = i13_last_copy_is_kept::check_deleted(
-                (volume, copy.replica),
+                (stripe, copy.replica),
                 reference_log,
                 end,
                 &others,
@@ -86,9 +86,9 @@ impl World {
         // The shard refuses while a local engine uses the replica. The next round retries.
         let _ = match held.suspect {
             true => {
-                process.core.of_disk(copy.disk).abandon_replica(copy.disk, volume, copy.replica)
+                process.core.of_disk(copy.disk).abandon_replica(copy.disk, stripe, copy.replica)
             }
-            false => process.core.of_disk(copy.disk).delete_replica(copy.disk, volume, now_ms),
+            false => process.core.of_disk(copy.disk).delete_replica(copy.disk, stripe, now_ms),
         };
     }
 
@@ -97,14 +97,14 @@ impl World {
     fn replicas_on(
         &self,
         (node, process): (usize, &Process),
-        volume: StripeId,
+        stripe: StripeId,
         include: impl Fn(usize) -> bool,
     ) -> Vec<VolumeReport> {
         let peers = (0..self.machines.len()).filter(|peer| *peer != node && include(*peer));
         let processes = peers.filter_map(|peer| self.machines[peer].process.as_deref());
         let disk_stores = processes.chain([process]).flat_map(|process| process.core.disk_stores());
         let working = disk_stores.filter(|(_, disk_store)| disk_store.failure().is_none());
-        working.filter_map(|(_, disk_store)| disk_store.volume_report(volume)).collect()
+        working.filter_map(|(_, disk_store)| disk_store.volume_report(stripe)).collect()
     }
 }
 
@@ -112,7 +112,7 @@ fn candidates(view: &Catalogue, process: &Process, me: NodeId) -> Vec<DroppedRep
     let mut found: Vec<DroppedReplica> = view.dropped().copied().collect();
     for (_, disk_store) in process.core.disk_stores() {
         found.extend(disk_store.volumes().into_iter().filter_map(|held| {
-            view.reappeared_replica(disk_store.disk_id(), (held.volume, held.replica), held.suspect)
+            view.reappeared_replica(disk_store.disk_id(), (held.stripe, held.replica), held.suspect)
         }));
     }
     found.retain(|retired| retired.copy.node == me);

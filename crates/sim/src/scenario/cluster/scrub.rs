@@ -243,11 +243,11 @@ impl World {
     }
 
     /// Checks that all readable copies are identical at one LSN, regardless of concurrent activity.
-    fn check_walk(&mut self, volume: StripeId, walked: &WalkResult) -> Result<(), Violation> {
+    fn check_walk(&mut self, stripe: StripeId, walked: &WalkResult) -> Result<(), Violation> {
         let WalkResult { at, found, .. } = walked;
         self.counters.blocks_scrubbed += found.blocks;
         ensure(I7AppliedIsCommitted, found.intact_differences() == 0, || {
-            format!("a scrub of {volume} at {at:?} finds {:?}", found.listed.first())
+            format!("a scrub of {stripe} at {at:?} finds {:?}", found.listed.first())
         })
     }
 
@@ -268,7 +268,7 @@ impl World {
     fn send_walk_request(
         &mut self,
         node: usize,
-        volume: StripeId,
+        stripe: StripeId,
         walking: &mut ActiveWalk,
         (member, question): (usize, WalkRequest),
     ) -> Result<(), String> {
@@ -276,13 +276,13 @@ impl World {
         let to = self.node_of(copy.node).ok_or("no such node")?;
         let (process_no, now_ms) = (self.machines[to].process_no, self.time_at(to).boot_ms);
         let process = self.machines[to].process.as_ref();
-        let held = process.and_then(|process| process.replica(volume, copy.replica));
+        let held = process.and_then(|process| process.replica(stripe, copy.replica));
         let (disk, held) = held.ok_or("not there")?;
         let core = self.reach(node, to).ok_or("away")?;
         let tag = match question {
             WalkRequest::Hold => {
                 core.of_disk(disk)
-                    .hold(disk, volume, now_ms + HOLD_MS)
+                    .hold(disk, stripe, now_ms + HOLD_MS)
                     .map_err(|error| error.to_string())?;
                 let (last, commit, fetched) = (held.last_lsn, held.commit_lsn, held.fetched_lsn);
                 let standing = ReplicaPosition { blocks: held.blocks, last, commit, fetched };
@@ -290,10 +290,10 @@ impl World {
                 return Ok(());
             }
             WalkRequest::Digest { at, from, count } => {
-                core.call(disk, |core| core.digest(disk, volume, at, from, count))
+                core.call(disk, |core| core.digest(disk, stripe, at, from, count))
             }
             WalkRequest::SnapshotDigest { of, from, count } => core.call(disk, |core| {
-                core.digest_snapshot(disk, volume, (of.id, of.above), from, count)
+                core.digest_snapshot(disk, stripe, (of.id, of.above), from, count)
             }),
         };
         let from = (to, process_no, tag.map_err(|error| error.to_string())?);

@@ -122,8 +122,8 @@ impl World {
                 process.inbound.remove(&NetConn(conn.0));
                 self.close(EndId { conn: NetConn(conn.0), dialled: false });
             }
-            DeferredIo::Connect(pull, volume, source) => {
-                self.dial_source(node, process, pull, volume, source);
+            DeferredIo::Connect(pull, stripe, source) => {
+                self.dial_source(node, process, pull, stripe, source);
             }
             DeferredIo::Ask(pull, question) => {
                 if let Some(conn) = Self::conn_of(process, pull) {
@@ -290,8 +290,8 @@ impl ShardIo for SimShardIo<'_> {
 
     fn recycle(&mut self, _conn: ConnId, _records: Vec<Record>) {}
 
-    fn connect(&mut self, pull: PullId, volume: StripeId, source: CatchUpSource) {
-        self.deferred_io.push(DeferredIo::Connect(pull.of_shard(self.shard), volume, source));
+    fn connect(&mut self, pull: PullId, stripe: StripeId, source: CatchUpSource) {
+        self.deferred_io.push(DeferredIo::Connect(pull.of_shard(self.shard), stripe, source));
     }
 
     fn send_to_source(&mut self, pull: PullId, question: CatchUpRequest) {
@@ -331,7 +331,7 @@ impl ShardIo for SimShardIo<'_> {
         let (node, epoch) = (self.node, engine.epoch());
         self.world.counters.served += 1;
         self.world.trace.note(&[42, node as u64, epoch.get()], || {
-            format!("{node}: engine {epoch} SERVES {}", engine.volume())
+            format!("{node}: engine {epoch} SERVES {}", engine.stripe())
         });
     }
 

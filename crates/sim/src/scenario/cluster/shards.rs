@@ -145,10 +145,10 @@ impl Shards {
     pub(super) fn accept(
         &mut self,
         conn: ConnId,
-        volume: StripeId,
+        stripe: StripeId,
         replica: ReplicaId,
     ) -> &mut ShardCore {
-        let shard = self.cores.iter().position(|core| core.holds(volume, replica)).unwrap_or(0);
+        let shard = self.cores.iter().position(|core| core.holds(stripe, replica)).unwrap_or(0);
         self.conns.insert(conn, shard);
         &mut self.cores[shard]
     }
@@ -181,19 +181,19 @@ impl Shards {
         }
     }
 
-    pub(super) fn attached_volume_of(&self, volume: StripeId) -> Option<AttachedVolumeNo> {
+    pub(super) fn attached_volume_of(&self, stripe: StripeId) -> Option<AttachedVolumeNo> {
         let mut cores = self.cores.iter().enumerate();
-        cores.find_map(|(shard, core)| Some(core.attached_volume_of(volume)?.of_shard(shard)))
+        cores.find_map(|(shard, core)| Some(core.attached_volume_of(stripe)?.of_shard(shard)))
     }
 
     pub(super) fn snapshot_action(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: Epoch,
         action: SnapshotAction,
     ) -> Result<Tag, SnapshotError> {
-        let (shard, _) = self.attached_volume_of(volume).ok_or(SnapshotError::NoEngine)?.split();
-        self.cores[shard].snapshot_action(volume, epoch, action).map(|tag| tag.of_shard(shard))
+        let (shard, _) = self.attached_volume_of(stripe).ok_or(SnapshotError::NoEngine)?.split();
+        self.cores[shard].snapshot_action(stripe, epoch, action).map(|tag| tag.of_shard(shard))
     }
 
     of_engine! {

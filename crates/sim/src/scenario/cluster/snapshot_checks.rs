@@ -52,7 +52,7 @@ impl World {
             let mut pulls = processes.flat_map(|process| process.core.pulls());
             let counters = &mut self.counters;
             counters.snapshot_records_in_catch_up +=
-                u64::from(pulls.any(|it| it.volume == volume.id));
+                u64::from(pulls.any(|it| it.stripe == volume.id));
             drop(pulls);
             match change {
                 SnapshotChange::Created => {
@@ -114,17 +114,17 @@ impl World {
         id: SnapshotId,
         rng: &mut SimRng,
     ) -> Option<()> {
-        let (volume, log) = (self.volumes[index].id, &self.volumes[index].reference_log);
+        let (stripe, log) = (self.volumes[index].id, &self.volumes[index].reference_log);
         let target = log.snapshot(id)?.image.clone();
         let base = pick(log.live_snapshots(), rng).filter(|(other, _)| *other != id);
         let (base_id, base) = base.map(|(id, it)| (id, it.image.clone())).unzip();
         let sites: Vec<_> = self.volumes[index].replicas.keys().copied().collect();
-        let what = |site: ReplicaLocation| format!("{id} of {volume} on node {}", site.0);
+        let what = |site: ReplicaLocation| format!("{id} of {stripe} on node {}", site.0);
         let from = SlotNo::new(0);
         for site in sites.iter().copied() {
             let Some((core, disk)) = self.shard_at(site) else { continue };
             if let Ok(tag) = core.call(disk, |core| {
-                core.digest_snapshot(disk, volume, (id, Lsn::ZERO), from, target.slots())
+                core.digest_snapshot(disk, stripe, (id, Lsn::ZERO), from, target.slots())
             }) {
                 let awaited =
                     Awaited::Comparison(site, what(site), Comparison::Snapshot(target.clone()));
@@ -145,7 +145,7 @@ impl World {
         ];
         for (request, comparison) in requests.into_iter().chain(blocks) {
             let (core, disk) = self.shard_at(site)?;
-            let tag = core.call(disk, |core| core.snapshot_request(disk, volume, request)).ok()?;
+            let tag = core.call(disk, |core| core.snapshot_request(disk, stripe, request)).ok()?;
             let what = format!("{}, since {base_id:?}", what(site));
             let awaited = Awaited::Comparison(site, what, comparison);
             self.operator.awaited.insert(self.call_id(site.0, tag), awaited);
@@ -270,8 +270,8 @@ impl World {
             }
             i15::check_nothing_is_left(&what, &found)?;
             let Some(next) = pick(replicas, &mut self.operator.rng) else { return Ok(()) };
-            (deep, what) = (false, format!("node {node}, after deleting {}", next.volume));
-            disk_store.delete_volume(Tag(1), next.volume);
+            (deep, what) = (false, format!("node {node}, after deleting {}", next.stripe));
+            disk_store.delete_volume(Tag(1), next.stripe);
             await_volume(disk_store, disk)?;
             disk_store.drain();
         }

@@ -333,7 +333,7 @@ impl World {
         };
         self.counters.frozen_maps_fetched += u64::from(matches!(map, Some(SourceMap::Frozen(_))));
         let pull = pick(process.core.pulls(), &mut self.operator.rng);
-        let Some(index) = pull.and_then(|pull| self.volume_of(pull.volume)) else { return };
+        let Some(index) = pull.and_then(|pull| self.volume_of(pull.stripe)) else { return };
         let volume = &self.volumes[index];
         let missed = 1..volume.reference_log.reverted_at().get();
         let mut replicas = process.replicas(volume.id);

@@ -73,13 +73,13 @@ impl World {
 impl Replica {
     fn reserve_all(&mut self) -> Result<(), Violation> {
         let Self { disk_store, disk, .. } = self;
-        let (tag, volume, replica) = (Tag(u64::MAX - 1), OTHER_VOLUME, ReplicaId::from_u128(5));
+        let (tag, stripe, replica) = (Tag(u64::MAX - 1), OTHER_VOLUME, ReplicaId::from_u128(5));
         let new =
-            NewVolume { volume, replica, history: HISTORY, blocks: 1 << 20, encrypted: false };
+            NewVolume { stripe, replica, history: HISTORY, blocks: 1 << 20, encrypted: false };
         disk_store.create_volume(tag, &new);
         await_volume(disk_store, disk)?;
         for slot in 0..disk_store.credits().slots {
-            disk_store.reserve(tag, volume, BlockRange::new(SlotNo::new(slot).first_block(), 1));
+            disk_store.reserve(tag, stripe, BlockRange::new(SlotNo::new(slot).first_block(), 1));
         }
         Ok(())
     }

@@ -43,7 +43,7 @@ impl Replica {
         let mut disk_store = open(&mut disk, pool, LIMITS_BYTES)?;
         let id = ReplicaId::from_u128(0x300 + number as u128);
         let new = NewVolume {
-            volume: super::VOLUME,
+            stripe: super::VOLUME,
             replica: id,
             history: super::HISTORY,
             blocks: super::BLOCKS,

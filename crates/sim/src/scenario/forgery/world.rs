@@ -81,7 +81,7 @@ impl ForgeryWorld {
             let mut disk_store = open(&mut disk, &pool, LIMITS_BYTES)?;
             let (replica, history) = (ReplicaId::from_u128(number.into()), HISTORY);
             let new =
-                NewVolume { volume: VOLUME, replica, history, blocks: BLOCKS, encrypted: true };
+                NewVolume { stripe: VOLUME, replica, history, blocks: BLOCKS, encrypted: true };
             disk_store.create_volume(Tag(0), &new);
             await_volume(&mut disk_store, &mut disk)?;
             replicas.push((disk, disk_store));

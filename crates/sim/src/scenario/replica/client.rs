@@ -89,7 +89,7 @@ impl World {
         let reports = self.node().disk_store.volumes();
         let mut unapplied = 0;
         for report in &reports {
-            let Some(volume) = self.model.volumes.get(&report.volume) else { continue };
+            let Some(volume) = self.model.volumes.get(&report.stripe) else { continue };
             crate::invariants::i7_applied_is_committed::check_applied(volume, report.applied_lsn)?;
             for (_, entry) in volume.entries_above(report.applied_lsn) {
                 if let SentOp::Write(range, _) = entry.sent
@@ -137,7 +137,7 @@ impl World {
         let tag = node.call(Call::Create(id));
         node.disk_store.create_volume(
             tag,
-            &NewVolume { volume: id, replica, history, blocks, encrypted: false },
+            &NewVolume { stripe: id, replica, history, blocks, encrypted: false },
         );
     }
 
@@ -186,9 +186,9 @@ impl World {
             // A new promise cancels earlier space reservations.
             reserved: None,
         };
-        let tag = node.call(Call::Fence { volume: id, epoch });
+        let tag = node.call(Call::Fence { stripe: id, epoch });
         node.disk_store
-            .fence(tag, &Fence { volume: id, history, epoch, node: NODE, encrypted: false });
+            .fence(tag, &Fence { stripe: id, history, epoch, node: NODE, encrypted: false });
     }
 
     /// Draws the range of a write. Most are small and near the start of the volume.
@@ -229,7 +229,7 @@ impl World {
             let Some(engine) = node.engines.get_mut(&id) else { return Ok(()) };
             if engine.reserved.is_none() {
                 engine.reserved = Some((range, false));
-                let tag = node.call(Call::Reserve { volume: id, range });
+                let tag = node.call(Call::Reserve { stripe: id, range });
                 node.disk_store.reserve(tag, id, range);
             }
             return Ok(());
@@ -314,7 +314,7 @@ impl World {
         }
         let (last, history, commit_lsn) = (volume.sent, volume.history, volume.announced_commit);
         self.node().disk_store.append(Append {
-            volume: id,
+            stripe: id,
             history,
             epoch: engine.epoch,
             generation: holdfast_types::Generation::new(1),
@@ -349,7 +349,7 @@ impl World {
             return false;
         }
         let epoch = engine.epoch;
-        let tag = node.call(Call::Read { volume: id, epoch, at, range });
+        let tag = node.call(Call::Read { stripe: id, epoch, at, range });
         node.disk_store.read(tag, id, epoch, at, range);
         self.trace.note(&[44, tag.0, at.get(), range.start.get(), range.count], || {
             format!("engine: read {} of {id} {range:?} at LSN {at}", tag.0)
@@ -366,7 +366,7 @@ impl World {
         let range = BlockRange::new(BlockNo::new(start), count);
         let node = self.node();
         let Some(engine) = node.engines.get(&id).copied() else { return };
-        let tag = node.call(Call::Status { volume: id, epoch: engine.epoch, at, range });
+        let tag = node.call(Call::Status { stripe: id, epoch: engine.epoch, at, range });
         node.disk_store.status(tag, id, engine.epoch, at, range);
     }
 }

@@ -89,7 +89,7 @@ impl World {
 
     /// Checks the recovered volumes, and resolves the model's operations with unknown outcomes.
     fn settle(&mut self, found: &[VolumeReport]) -> Result<(), StopReason> {
-        let here = |id: StripeId| found.iter().any(|report| report.volume == id);
+        let here = |id: StripeId| found.iter().any(|report| report.stripe == id);
         let deleted = &mut self.model.deleted;
         self.model.volumes.retain(|id, _| {
             let kept = here(*id);
@@ -99,7 +99,7 @@ impl World {
             kept
         });
         for report in found {
-            let Some(volume) = self.model.volumes.get_mut(&report.volume) else { continue };
+            let Some(volume) = self.model.volumes.get_mut(&report.stripe) else { continue };
             volume.existence = Existence::Here;
             i5_nothing_acknowledged_is_lost::check_acked(volume, report.last_lsn)?;
             i8_persist_before_promise::check_answered(volume, report.promised, report.last_lsn)?;
@@ -161,7 +161,7 @@ impl World {
         };
         i7_applied_is_committed::check_store(&report.faults)?;
         for volume in self.model.volumes.values() {
-            let stored = report.volumes.iter().find(|stored| stored.volume == volume.id);
+            let stored = report.volumes.iter().find(|stored| stored.stripe == volume.id);
             i7_applied_is_committed::check_drained(volume, stored)?;
         }
         self.counters.checked += 1;

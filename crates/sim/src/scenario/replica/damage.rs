@@ -93,7 +93,7 @@ impl World {
         };
         if let (Ok((disk_store, _)), false) = (&opened, suspect) {
             for report in disk_store.volumes() {
-                let Some(volume) = self.model.volumes.get(&report.volume) else { continue };
+                let Some(volume) = self.model.volumes.get(&report.stripe) else { continue };
                 i5_nothing_acknowledged_is_lost::check_acked(volume, report.last_lsn)?;
             }
             self.counters.damage_answered += 1;

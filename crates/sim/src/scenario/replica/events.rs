@@ -69,7 +69,7 @@ impl World {
     fn handle(&mut self, event: Event) -> Result<(), StopReason> {
         match event {
             Event::Ack(ack) => self.acked(&ack),
-            Event::Refused { volume, session, refusal } => self.refused(volume, session, refusal),
+            Event::Refused { stripe, session, refusal } => self.refused(stripe, session, refusal),
             Event::CreditsGrew => Ok(()),
             Event::SourceOpened { .. }
             | Event::SourceSlots { .. }
@@ -85,42 +85,42 @@ impl World {
                 Err(StopReason::DiskFailed)
             }
             Event::Promised { tag, result } => match (self.take(tag)?, result) {
-                (Call::Fence { volume, epoch }, Ok(promise)) => {
-                    self.promised(volume, epoch, &promise)
+                (Call::Fence { stripe, epoch }, Ok(promise)) => {
+                    self.promised(stripe, epoch, &promise)
                 }
                 (_, Err(Refusal::DiskFailed)) => Err(StopReason::DiskFailed),
                 (call, result) => Err(unexpected(call, &result)),
             },
             Event::Truncated { tag, result } => match (self.take(tag)?, result) {
-                (Call::Truncate { volume, last }, Ok(())) => {
-                    let Some(known) = self.model.volumes.get_mut(&volume) else {
+                (Call::Truncate { stripe, last }, Ok(())) => {
+                    let Some(known) = self.model.volumes.get_mut(&stripe) else {
                         unreachable!("the model has every volume with a pending call")
                     };
                     known.truncate(last);
                     self.counters.truncations += 1;
-                    self.start_epoch(volume)
+                    self.start_epoch(stripe)
                 }
                 (_, Err(Refusal::DiskFailed)) => Err(StopReason::DiskFailed),
                 (call, result) => Err(unexpected(call, &result)),
             },
             Event::Read { tag, result } => match self.take(tag)? {
-                Call::Read { volume, epoch, at, range } => {
-                    self.answered(volume, epoch, at, range, result)
+                Call::Read { stripe, epoch, at, range } => {
+                    self.answered(stripe, epoch, at, range, result)
                 }
                 call => Err(unexpected(call, &"a read")),
             },
             Event::Status { tag, result } => match self.take(tag)? {
-                Call::Status { volume, epoch, at, range } => match result {
-                    Ok(extents) => self.extents(volume, at, range, &extents),
-                    Err(error) => self.read_failed(volume, epoch, &error),
+                Call::Status { stripe, epoch, at, range } => match result {
+                    Ok(extents) => self.extents(stripe, at, range, &extents),
+                    Err(error) => self.read_failed(stripe, epoch, &error),
                 },
                 call => Err(unexpected(call, &"a status")),
             },
             Event::Reserved { tag, granted } => match self.take(tag)? {
-                Call::Reserve { volume, range } => {
+                Call::Reserve { stripe, range } => {
                     self.counters.space_refused += u64::from(!granted);
                     // An engine that has started a new epoch no longer waits for this reservation.
-                    if let Some(engine) = self.node().engines.get_mut(&volume)
+                    if let Some(engine) = self.node().engines.get_mut(&stripe)
                         && engine.reserved == Some((range, false))
                     {
                         engine.reserved = granted.then_some((range, true));
@@ -130,18 +130,18 @@ impl World {
                 call => Err(unexpected(call, &granted)),
             },
             Event::VolumeChanged { tag, result } => match (self.take(tag)?, result) {
-                (Call::Create(volume), Ok(())) => {
-                    if let Some(known) = self.model.volumes.get_mut(&volume) {
+                (Call::Create(stripe), Ok(())) => {
+                    if let Some(known) = self.model.volumes.get_mut(&stripe) {
                         known.existence = Existence::Here;
                     }
-                    self.open_volume(volume);
+                    self.open_volume(stripe);
                     Ok(())
                 }
-                (Call::Delete(volume), Ok(())) => {
+                (Call::Delete(stripe), Ok(())) => {
                     self.counters.volumes_deleted += 1;
-                    self.model.volumes.remove(&volume);
-                    self.model.deleted.push(volume);
-                    self.node().engines.remove(&volume);
+                    self.model.volumes.remove(&stripe);
+                    self.model.deleted.push(stripe);
+                    self.node().engines.remove(&stripe);
                     Ok(())
                 }
                 (_, Err(_)) if self.node().disk_store.failure().is_some() => {
@@ -160,7 +160,7 @@ impl World {
     }
 
     fn acked(&mut self, ack: &Ack) -> Result<(), StopReason> {
-        let Some(engine) = self.node().engines.get_mut(&ack.volume) else { return Ok(()) };
+        let Some(engine) = self.node().engines.get_mut(&ack.stripe) else { return Ok(()) };
         if (engine.epoch, engine.session) != (ack.epoch, ack.session) {
             return Ok(());
         }
@@ -173,7 +173,7 @@ impl World {
             engine.phase = Phase::Serving;
             self.counters.epochs += 1;
         }
-        let Some(volume) = self.model.volumes.get_mut(&ack.volume) else {
+        let Some(volume) = self.model.volumes.get_mut(&ack.stripe) else {
             unreachable!("the model has every volume that has an engine")
         };
         i8_persist_before_promise::check_ack(volume, ack)?;
@@ -185,32 +185,32 @@ impl World {
 
     fn refused(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         session: StreamSession,
         refusal: Refusal,
     ) -> Result<(), StopReason> {
-        let current = self.node().engines.get(&volume).map(|engine| engine.session);
+        let current = self.node().engines.get(&stripe).map(|engine| engine.session);
         if current != Some(session) {
             return Ok(());
         }
         match refusal {
             Refusal::DiskFailed => Err(StopReason::DiskFailed),
-            refusal => Err(broken(format!("{volume}: a valid append is refused: {refusal}"))),
+            refusal => Err(broken(format!("{stripe}: a valid append is refused: {refusal}"))),
         }
     }
 
     fn promised(
         &mut self,
-        volume: StripeId,
+        stripe: StripeId,
         epoch: Epoch,
         promise: &Promise,
     ) -> Result<(), StopReason> {
         let damaged = self.damaged;
-        let Some(engine) = self.node().engines.get(&volume).copied() else { return Ok(()) };
+        let Some(engine) = self.node().engines.get(&stripe).copied() else { return Ok(()) };
         if engine.epoch != epoch {
             return Ok(());
         }
-        let Some(known) = self.model.volumes.get_mut(&volume) else { return Ok(()) };
+        let Some(known) = self.model.volumes.get_mut(&stripe) else { return Ok(()) };
         i5_nothing_acknowledged_is_lost::check_trusted(
             damaged,
             promise.suspect,
@@ -226,23 +226,23 @@ impl World {
         if last > acked && self.rng.percent(40) {
             // Truncate as if recovery had chosen another replica's log, which lacks these records.
             let keep = Lsn::new(self.rng.within(acked.get()..last.get() + 1));
-            let Some(known) = self.model.volumes.get_mut(&volume) else { return Ok(()) };
+            let Some(known) = self.model.volumes.get_mut(&stripe) else { return Ok(()) };
             known.answered = keep;
             let node = self.node();
-            let tag = node.call(Call::Truncate { volume, last: keep });
-            node.disk_store.truncate(tag, &Truncate { volume, epoch, last: keep });
-            if let Some(engine) = node.engines.get_mut(&volume) {
+            let tag = node.call(Call::Truncate { stripe, last: keep });
+            node.disk_store.truncate(tag, &Truncate { stripe, epoch, last: keep });
+            if let Some(engine) = node.engines.get_mut(&stripe) {
                 engine.phase = Phase::Truncating;
             }
             return Ok(());
         }
-        self.start_epoch(volume)
+        self.start_epoch(stripe)
     }
 
     /// Appends the epoch's first record, which adopts everything that the replica holds.
-    fn start_epoch(&mut self, volume: StripeId) -> Result<(), StopReason> {
-        let lsn = self.append(volume, &[SentOp::EpochStart])?;
-        if let Some(engine) = self.node().engines.get_mut(&volume) {
+    fn start_epoch(&mut self, stripe: StripeId) -> Result<(), StopReason> {
+        let lsn = self.append(stripe, &[SentOp::EpochStart])?;
+        if let Some(engine) = self.node().engines.get_mut(&stripe) {
             engine.phase = Phase::Starting(lsn);
         }
         Ok(())

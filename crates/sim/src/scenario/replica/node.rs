@@ -23,11 +23,11 @@ const IDLE_MS: u64 = 100;
 pub(super) enum Call {
     Create(StripeId),
     Delete(StripeId),
-    Fence { volume: StripeId, epoch: Epoch },
-    Truncate { volume: StripeId, last: Lsn },
-    Read { volume: StripeId, epoch: Epoch, at: Lsn, range: BlockRange },
-    Status { volume: StripeId, epoch: Epoch, at: Lsn, range: BlockRange },
-    Reserve { volume: StripeId, range: BlockRange },
+    Fence { stripe: StripeId, epoch: Epoch },
+    Truncate { stripe: StripeId, last: Lsn },
+    Read { stripe: StripeId, epoch: Epoch, at: Lsn, range: BlockRange },
+    Status { stripe: StripeId, epoch: Epoch, at: Lsn, range: BlockRange },
+    Reserve { stripe: StripeId, range: BlockRange },
 }
 
 /// The life cycle phase of a volume's engine.
@@ -105,10 +105,10 @@ impl Node {
     }
 
     /// Returns the lowest LSN among the volume's reads in flight.
-    pub(super) fn oldest_read(&self, volume: StripeId) -> Lsn {
+    pub(super) fn oldest_read(&self, stripe: StripeId) -> Lsn {
         let reads = self.calls.values().filter_map(|call| match call {
-            Call::Read { volume: v, at, .. } | Call::Status { volume: v, at, .. }
-                if *v == volume =>
+            Call::Read { stripe: v, at, .. } | Call::Status { stripe: v, at, .. }
+                if *v == stripe =>
             {
                 Some(*at)
             }
@@ -117,15 +117,15 @@ impl Node {
         reads.min().unwrap_or(Lsn::new(u64::MAX))
     }
 
-    pub(super) fn has_calls(&self, volume: StripeId) -> bool {
+    pub(super) fn has_calls(&self, stripe: StripeId) -> bool {
         self.calls.values().any(|call| match call {
             Call::Create(v)
             | Call::Delete(v)
-            | Call::Fence { volume: v, .. }
-            | Call::Truncate { volume: v, .. }
-            | Call::Read { volume: v, .. }
-            | Call::Status { volume: v, .. }
-            | Call::Reserve { volume: v, .. } => *v == volume,
+            | Call::Fence { stripe: v, .. }
+            | Call::Truncate { stripe: v, .. }
+            | Call::Read { stripe: v, .. }
+            | Call::Status { stripe: v, .. }
+            | Call::Reserve { stripe: v, .. } => *v == stripe,
         })
     }
 }

@@ -50,7 +50,7 @@ impl SimStripe {
         now: Instant,
     ) -> Rc<Self> {
         let config = config(NodeId::from_u128(3), geometry.size_bytes / BLOCK_BYTES as u64, pool);
-        let engine = RefCell::new(EngineCore::new(EngineConfig { volume: id, ..config }));
+        let engine = RefCell::new(EngineCore::new(EngineConfig { stripe: id, ..config }));
         let (members, current) = ([MEMBER].into_iter().collect(), [MEMBER].into_iter().collect());
         let inbox = RefCell::new(vec![
             EngineEvent::Attach(Attach {
@@ -158,7 +158,7 @@ impl SimStripe {
                 }
                 EngineCommand::Append { append, .. } => {
                     let ack = |last: &Record| Ack {
-                        volume: self.id,
+                        stripe: self.id,
                         epoch: self.epoch,
                         session: append.session,
                         durable_lsn: last.lsn,
@@ -189,7 +189,7 @@ impl SimStripe {
             .map(|it| EpochSpan { epoch: it[0].epoch, first: it[0].lsn })
             .collect();
         Promise {
-            volume: self.id,
+            stripe: self.id,
             epoch: self.epoch,
             last_epoch,
             last_lsn,
