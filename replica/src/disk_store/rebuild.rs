@@ -1,5 +1,6 @@
 //! The source and sink sides of catch-up, and the comparison of replicas.
 
+pub(crate) mod ancestry;
 pub(crate) mod copy;
 pub(crate) mod digest;
 pub(crate) mod fill;

@@ -31,7 +31,7 @@ impl FillHandler<'_> {
         let Some(clone) = self.replicas.get(replica_no) else { return Ok(()) };
         let planner = Planner::new(clone, opened, &self.storage.store);
         let plan = planner.plan();
-        let found = planner.branches(plan.frozen).find_map(|branch| {
+        let found = planner.ancestry.branches(plan.frozen).find_map(|branch| {
             let origin_no = self.replicas.find_trusted(self.health, branch.stripe).ok()?;
             let origin = self.replicas.get(origin_no)?;
             let is_base = origin_no != replica_no

@@ -14,7 +14,7 @@ use crate::disk_store::{
     api::{FillError, FillPass},
     rebuild::fill::FillHandler,
     rebuild::full::Release,
-    rebuild::plan::{Base, Planner, needed},
+    rebuild::plan::{Base, Planner},
     state::{
         apply_phase::ApplyPhase,
         replica::{Replica, ReplicaNo},
@@ -221,7 +221,7 @@ impl FillHandler<'_> {
         }
         replica.abandon_pass(store);
         for map in
-            needed(replica, opened, store).into_iter().filter(|map| map.stripe == replica.stripe)
+            Planner::new(replica, opened, store).needed().into_iter().filter(|map| map.stripe == replica.stripe)
         {
             if store
                 .frozen_state(map.id)
