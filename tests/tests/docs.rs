@@ -201,7 +201,7 @@ const FORMATS: &[(&str, &str, &str)] = &[
         "crates/meta/src/catalogue/model/marker.rs",
         "LABEL_VERSION",
     ),
-    ("Metadata store", "crates/meta/src/store/mod.rs", "FORMAT"),
+    ("Metadata store", "crates/meta/src/store.rs", "FORMAT"),
     ("Metadata store", "crates/meta/src/store/value.rs", "VERSION"),
     ("Metadata snapshot", "crates/meta/src/raft/snapshot.rs", "VERSION"),
     ("Catalogue export", "crates/meta/src/export.rs", "VERSION"),

@@ -26,5 +26,5 @@ const LAYERS: [&str; 16] = [
 #[test]
 fn every_module_imports_only_from_lower_layers() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/disk_store");
-    assert_eq!(upward_imports(&dir, "mod.rs", "disk_store::", &LAYERS).unwrap(), [""; 0]);
+    assert_eq!(upward_imports(&dir, "../disk_store.rs", "disk_store::", &LAYERS).unwrap(), [""; 0]);
 }

@@ -7,9 +7,9 @@
 
 mod host;
 mod nodes;
-#[path = "../../../../../frontend/tests/nvme/target.rs"]
+#[path = "../../../../frontend/tests/nvme/target.rs"]
 mod target;
-#[path = "../../../../../frontend/tests/nvme/wire.rs"]
+#[path = "../../../../frontend/tests/nvme/wire.rs"]
 #[expect(dead_code, reason = "the simulated host only writes")]
 mod wire;
 
