@@ -56,7 +56,7 @@ fn as_json(parts: &[Inspection], unread: &[String]) -> Value {
         .flat_map(|it| &it.store.volumes)
         .map(|volume| {
             json!({
-                "volume": volume.volume,
+                "volume": volume.stripe,
                 "replica": volume.replica,
                 "history": volume.history,
                 "blocks": volume.blocks,

@@ -174,7 +174,7 @@ pub fn attach_spec(
     encryption: Encryption,
 ) -> AttachVolume {
     AttachVolume {
-        volume: stripe.id,
+        stripe: stripe.id,
         history: stripe.history,
         epoch: stripe.volume.epoch,
         size_blocks: stripe.volume.size_bytes / BLOCK_BYTES as u64,

@@ -144,7 +144,7 @@ pub fn replica_action(
 
 fn create(stripe: StripeRef<'_>, replica: ReplicaId) -> ReplicaAction {
     let new = NewVolume {
-        volume: stripe.id,
+        stripe: stripe.id,
         replica,
         history: stripe.history,
         // The replica learns its size from the log, which may not have reached the catalogue's

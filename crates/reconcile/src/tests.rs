@@ -75,7 +75,7 @@ fn change(catalogue: &Catalogue, members: &[u128]) -> Command {
 
 fn report(volume: &Volume) -> VolumeReport {
     VolumeReport {
-        volume: VOLUME.first_stripe(),
+        stripe: VOLUME.first_stripe(),
         replica: copy(1).replica,
         history: volume.stripes[0].history,
         blocks: 1,

@@ -87,7 +87,7 @@ impl Filler {
             crcs,
         };
         let fence = Fence {
-            volume: volume.first_stripe(),
+            stripe: volume.first_stripe(),
             history,
             epoch,
             node: NodeId::from_u128(1),
@@ -125,7 +125,7 @@ impl Filler {
             Record { lsn: self.last, epoch: self.epoch, op }
         });
         self.disk_store.append(Append {
-            volume: self.volume.first_stripe(),
+            stripe: self.volume.first_stripe(),
             history: self.history,
             epoch: self.epoch,
             generation: Generation::new(1),
@@ -202,7 +202,7 @@ mod tests {
         disk_store.create_volume(
             Tag(0),
             &NewVolume {
-                volume: VOLUME.first_stripe(),
+                stripe: VOLUME.first_stripe(),
                 replica,
                 history: HISTORY,
                 blocks,
@@ -212,7 +212,7 @@ mod tests {
         disk_store.fence(
             Tag(0),
             &Fence {
-                volume: VOLUME.first_stripe(),
+                stripe: VOLUME.first_stripe(),
                 history: HISTORY,
                 epoch,
                 node,
@@ -220,7 +220,7 @@ mod tests {
             },
         );
         disk_store.append(Append {
-            volume: VOLUME.first_stripe(),
+            stripe: VOLUME.first_stripe(),
             history: HISTORY,
             epoch,
             generation: Generation::new(1),

@@ -35,7 +35,7 @@ pub(super) async fn start(dir: &Path, layout: Layout) -> Result<ShardHandle> {
         let (disk, replica) = (disks[at].disk, ReplicaId::from_u128(at as u128));
         let (history, blocks) = (HistoryId::from_u128(1), load::BLOCKS);
         let new =
-            NewVolume { volume: volume.first_stripe(), replica, history, blocks, encrypted: false };
+            NewVolume { stripe: volume.first_stripe(), replica, history, blocks, encrypted: false };
         shards.create_replica(disk, new).await?;
         shards
             .assign(volume.first_stripe(), Some(disks[at ^ usize::from(layout.cross_shard)].disk))
@@ -43,7 +43,7 @@ pub(super) async fn start(dir: &Path, layout: Layout) -> Result<ShardHandle> {
         let members = vec![MemberSpec { replica, node: NODE, disk, voter: true, leaving: false }];
         let attach = AttachVolume {
             bounds: holdfast_types::ProgressBounds::NONE,
-            volume: volume.first_stripe(),
+            stripe: volume.first_stripe(),
             history,
             epoch: Epoch::new(1),
             size_blocks: blocks,

@@ -191,7 +191,7 @@ impl Catalogue {
         let (now, then) = (self.progress_of(stripe), lost.progress_of(stripe));
         let is_prefix = now.spans.last().is_none_or(|span| then.spans.contains(span));
         (is_prefix && then.commit > now.commit).then_some(ProgressReport {
-            volume: stripe.id,
+            stripe: stripe.id,
             history: stripe.history,
             // No engine of the current set has made this report, so it ends no doubt.
             generation: Generation::ZERO,
@@ -220,7 +220,7 @@ impl Catalogue {
     }
 
     fn subject_of(&self, report: &ProgressReport) -> Option<StripeRef<'_>> {
-        self.stripe(report.volume).filter(|stripe| {
+        self.stripe(report.stripe).filter(|stripe| {
             (stripe.volume.phase, stripe.history) == (LifecyclePhase::Active, report.history)
         })
     }
@@ -306,7 +306,7 @@ impl Catalogue {
             stripe.doubts.retain(|_, doubt| *doubt != Doubt::RolledBack);
             self.store_stripe(volume, stripe);
         }
-        self.volume_progress.put(report.volume, progress);
+        self.volume_progress.put(report.stripe, progress);
     }
 
     fn mark_rolled_back(&mut self, stripe: StripeId, replica: ReplicaId) {

@@ -249,10 +249,10 @@ impl Cluster {
 
     /// See [`Catalogue::is_orphan`].
     pub(crate) fn is_orphan(&self, catalogue: &Catalogue, held: &VolumeReport) -> bool {
-        catalogue.stripe(held.volume).is_none()
+        catalogue.stripe(held.stripe).is_none()
             && catalogue.is_orphan(
                 self.meta.status().incarnation,
-                held.volume,
+                held.stripe,
                 &SurvivingState::of(held).of_replica(held.replica),
                 label_report(held).replica_label.as_ref(),
             )

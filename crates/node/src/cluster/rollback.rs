@@ -173,7 +173,7 @@ fn rolled_back(catalogue: &Catalogue, status: &ShardStatus, whole_node: bool) ->
     for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
         for held in disk.replicas.iter().filter(|held| !held.suspect) {
             let local =
-                LocalReplica { stripe: held.volume, replica: held.replica, disk: disk.disk };
+                LocalReplica { stripe: held.stripe, replica: held.replica, disk: disk.disk };
             found.extend(has_gone_back(&local, held.last_lsn).then_some(local));
         }
     }

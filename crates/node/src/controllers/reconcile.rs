@@ -143,7 +143,7 @@ impl Reconciler {
         let mut needing_floor = Vec::new();
         for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
             let held = disk.replicas.iter().filter(|held| !held.floored);
-            needing_floor.extend(held.map(|held| (disk.disk, held.volume, held.replica)));
+            needing_floor.extend(held.map(|held| (disk.disk, held.stripe, held.replica)));
         }
         needing_floor.retain(|(_, _, replica)| !self.healing.contains_key(replica));
         // The floors need a read barrier, because a stale catalogue could miss a granted epoch.

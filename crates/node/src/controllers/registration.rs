@@ -303,7 +303,7 @@ pub(crate) fn disk_claim(
 ) -> DiskClaim {
     let label = |held: &VolumeReport| ReplicaLabel::from_bytes(&held.replica_label);
     let labels: Vec<_> = disk.replicas.iter().map(label).collect();
-    let is_awaited = |held: &VolumeReport| catalogue.unconfirmed_stripe(held.volume).is_some();
+    let is_awaited = |held: &VolumeReport| catalogue.unconfirmed_stripe(held.stripe).is_some();
     match catalogue.disk_claim(cluster.meta.status().incarnation, disk.disk, &labels) {
         // A recovered catalogue also waits for replicas that have no label.
         DiskClaim::Foreign if disk.replicas.iter().any(is_awaited) => DiskClaim::Register,

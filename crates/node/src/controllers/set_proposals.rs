@@ -46,7 +46,7 @@ pub(crate) async fn forward(cluster: Cluster, mut proposals: mpsc::Receiver<SetP
 }
 
 async fn propose(cluster: Cluster, proposal: SetProposal) {
-    let SetProposal { volume: stripe, epoch, generation, members, mut answer } = proposal;
+    let SetProposal { stripe, epoch, generation, members, mut answer } = proposal;
     let wanted = ProposedSet { stripe, epoch, generation, members };
     let asked = Retry::backoff(RETRY_FIRST, RETRY_MAX).until(|| propose_once(&cluster, &wanted));
     let outcome = tokio::select! {

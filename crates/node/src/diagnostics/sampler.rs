@@ -123,7 +123,7 @@ impl Diagnostics {
                 trend: self.usage.trend(disk.disk),
             }
         };
-        let volume = |VolumeLoad { volume, shard, io, in_flight }| VolumeSample {
+        let volume = |VolumeLoad { stripe: volume, shard, io, in_flight }| VolumeSample {
             volume,
             shard: shard as u16,
             io: IoSample::from(io),

@@ -238,8 +238,8 @@ async fn connect(
     let engine = uplink.engine.get();
     if engine != me {
         let purpose = match (attachment, reservations::node_fence(stripe.volume())) {
-            (AttachmentNo::ZERO, 0) => HelloPurpose::Volume { volume: stripe },
-            (attachment, fence) => HelloPurpose::Reserved { volume: stripe, fence, attachment },
+            (AttachmentNo::ZERO, 0) => HelloPurpose::Volume { stripe },
+            (attachment, fence) => HelloPurpose::Reserved { stripe, fence, attachment },
         };
         return Ok(match uplink.via.get() {
             Some(via) => uplink.router.tunnel(via, engine, purpose).await?.attach()?,

@@ -169,8 +169,8 @@ impl PeerListener {
             return self.serve_requests(stream, hello, peer).await;
         }
         let relayed = match hello.purpose {
-            HelloPurpose::Volume { volume } => Some((volume, AttachmentNo::ZERO, 0)),
-            HelloPurpose::Reserved { volume, fence, attachment } => {
+            HelloPurpose::Volume { stripe: volume } => Some((volume, AttachmentNo::ZERO, 0)),
+            HelloPurpose::Reserved { stripe: volume, fence, attachment } => {
                 Some((volume, attachment, fence))
             }
             _ => None,

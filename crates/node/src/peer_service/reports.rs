@@ -199,7 +199,7 @@ async fn surviving_state(
     let shard = cluster.shard.status_of(vec![stripe]).await?;
     let held = shard.disks.iter().find_map(|disk| {
         let mut held = disk.replicas.iter();
-        Some((disk, held.find(|held| (held.volume, held.replica) == (stripe, replica))?))
+        Some((disk, held.find(|held| (held.stripe, held.replica) == (stripe, replica))?))
     });
     let Some((disk, held)) = held else {
         return Err(AnswerError::NoDisk);
@@ -292,7 +292,7 @@ fn local_disk(context: &NodeContext, disk: &DiskStatus) -> DiskReport {
 
 fn local_replicas(disk: &DiskStatus) -> impl Iterator<Item = ReplicaReport> {
     disk.replicas.iter().map(|replica| ReplicaReport {
-        volume: replica.volume,
+        volume: replica.stripe,
         replica: replica.replica,
         disk: disk.disk,
         blocks: replica.blocks,

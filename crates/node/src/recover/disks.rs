@@ -85,7 +85,7 @@ fn is_same(one: &std::path::Path, other: &std::path::Path) -> bool {
 
 fn label_report(left: &InventoriedReplica) -> LabelReport {
     LabelReport {
-        volume: left.volume,
+        volume: left.stripe,
         replica: left.replica,
         history: left.history,
         promised: left.promised,
@@ -144,8 +144,8 @@ pub(super) fn uncertain(export: &CatalogueExport, found: &[ScannedDisk]) -> Vec<
 }
 
 fn name(catalogue: &Catalogue, held: &InventoriedReplica) -> String {
-    let known = catalogue.volume(held.volume.volume());
-    known.map_or_else(|| held.volume.to_string(), |volume| volume.name.to_string())
+    let known = catalogue.volume(held.stripe.volume());
+    known.map_or_else(|| held.stripe.to_string(), |volume| volume.name.to_string())
 }
 
 fn compared(export: &CatalogueExport, stripe: StripeRef<'_>, held: &LabelReport) -> Option<String> {

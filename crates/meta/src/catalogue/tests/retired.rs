@@ -122,7 +122,7 @@ fn a_retired_replica_is_kept_if_the_members_have_continued_without_its_writes() 
     let mut catalogue = superseded();
     catalogue.apply(&grant(1, 1)).unwrap();
     let report = ProgressReport {
-        volume: VOLUME.first_stripe(),
+        stripe: VOLUME.first_stripe(),
         history: HistoryId::from_u128(9),
         generation: Generation::new(3),
         span: EpochSpan { epoch: Epoch::new(2), first: Lsn::new(5) },

@@ -141,14 +141,14 @@ pub(super) fn check_closable(
     }
     for part in parts {
         for held in &part.replicas {
-            let stripe = catalogue.stripe(held.volume);
+            let stripe = catalogue.stripe(held.stripe);
             let is_listed = stripe.is_some_and(|it| {
                 it.volume.phase == LifecyclePhase::Active
                     && it.set.all().any(|copy| copy.disk == part.disk)
             });
             if part.failure.is_none() || is_listed {
                 let name = stripe.map(|it| it.volume.described_name());
-                let volume = name.unwrap_or_else(|| held.volume.volume().to_string());
+                let volume = name.unwrap_or_else(|| held.stripe.volume().to_string());
                 return Err(Refusal::NotEmpty { volume });
             }
         }
@@ -166,7 +166,7 @@ mod tests {
 
     fn report(volume: VolumeId) -> VolumeReport {
         VolumeReport {
-            volume: volume.first_stripe(),
+            stripe: volume.first_stripe(),
             replica: ReplicaId::from_u128(3),
             history: HistoryId::from_u128(9),
             blocks: 1,

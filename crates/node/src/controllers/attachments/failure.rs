@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn only_damaged_logs_get_the_long_backoff() {
         let stopped =
-            |reason| AttachError::Stopped { volume: VolumeId::from_u128(1).first_stripe(), reason };
+            |reason| AttachError::Stopped { stripe: VolumeId::from_u128(1).first_stripe(), reason };
         let longest = |error: AttachError| AttachFailure::from(error).backoff_max();
         assert_eq!(longest(stopped(StopReason::Suspect)), RETRY_SUSPECT_MAX);
         assert_eq!(longest(stopped(StopReason::Fenced { promised: Epoch::new(2) })), RETRY_MAX);

@@ -119,5 +119,5 @@ impl Permit<'_> {
 async fn holds(cluster: &Cluster, stripe: StripeId) -> Result<bool, ShardGone> {
     let status = cluster.shard.status_of(vec![stripe]).await?;
     let working = status.disks.iter().filter(|disk| disk.failure.is_none());
-    Ok(working.flat_map(|it| &it.replicas).any(|it| it.volume == stripe && !it.map_lost))
+    Ok(working.flat_map(|it| &it.replicas).any(|it| it.stripe == stripe && !it.map_lost))
 }

@@ -25,7 +25,7 @@ impl Reconciler {
         for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
             let mut label_reports = Vec::new();
             for held in &disk.replicas {
-                let Some(stripe) = catalogue.stripe(held.volume) else {
+                let Some(stripe) = catalogue.stripe(held.stripe) else {
                     self.delete_forgotten_view(disk.disk, held);
                     continue;
                 };
@@ -54,10 +54,10 @@ impl Reconciler {
                         }
                     }
                     Some(LabelAction::Write(label)) => {
-                        let (copy, bytes) = ((held.volume, held.replica), label.to_bytes().into());
+                        let (copy, bytes) = ((held.stripe, held.replica), label.to_bytes().into());
                         let written = self.cluster.shard.set_replica_label(disk.disk, copy, bytes);
                         if let Err(error) = written.await {
-                            tracing::debug!(volume = %held.volume, %error, "cannot write the replica's label yet");
+                            tracing::debug!(volume = %held.stripe, %error, "cannot write the replica's label yet");
                         }
                     }
                     None => {}

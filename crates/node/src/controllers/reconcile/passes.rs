@@ -153,7 +153,7 @@ impl Reconciler {
     /// The volumes that the catalogue places on this node, and those of which a disk holds a replica.
     async fn local_stripes(&self, catalogue: &Catalogue) -> Result<BTreeSet<StripeId>, NodeError> {
         let status = self.cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
-        let held = status.disks.iter().flat_map(|disk| &disk.replicas).map(|held| held.volume);
+        let held = status.disks.iter().flat_map(|disk| &disk.replicas).map(|held| held.stripe);
         Ok(catalogue.stripes_on(self.cluster.me.id).map(|stripe| stripe.id).chain(held).collect())
     }
 
@@ -165,7 +165,7 @@ impl Reconciler {
 fn local_replicas(status: &ShardStatus, stripe: StripeId) -> Vec<(DiskId, &VolumeReport)> {
     let all =
         status.disks.iter().flat_map(|disk| disk.replicas.iter().map(|held| (disk.disk, held)));
-    all.filter(|(_, held)| held.volume == stripe).collect()
+    all.filter(|(_, held)| held.stripe == stripe).collect()
 }
 
 /// Whether this node holds exactly the volume's replicas that the catalogue lists for it, and all are

@@ -35,7 +35,7 @@ impl Reconciler {
         let disk = status.disks.iter().find(|disk| disk.disk == member.disk);
         let disk = disk.map_or(LocalDisk::Absent, |disk| LocalDisk::Open {
             failed: disk.failure.is_some(),
-            held: disk.replicas.iter().find(|held| held.volume == stripe.id),
+            held: disk.replicas.iter().find(|held| held.stripe == stripe.id),
         });
         self.report_fault(stripe, member, replica_fault(stripe, member, disk));
         if self.healing.contains_key(&member.replica) {

@@ -44,14 +44,14 @@ fn candidates(catalogue: &Catalogue, status: &DiskStatus, cluster: &Cluster) -> 
             // An unknown volume may be the only sign that the catalogue is outdated, so it stays as an
             // orphan. After a gap, another history may be newer than the catalogue too.
             catalogue.is_left_behind(disk, &label)
-                && catalogue.stripe(held.volume).is_some_and(|it| {
+                && catalogue.stripe(held.stripe).is_some_and(|it| {
                     it.history == held.history || cluster.last_gap() == Incarnation::FIRST
                 })
         })
     };
     let unlisted = status.replicas.iter().filter(|held| {
         let reappeared =
-            catalogue.reappeared_replica(disk, (held.volume, held.replica), held.suspect);
+            catalogue.reappeared_replica(disk, (held.stripe, held.replica), held.suspect);
         is_mine
             && (reappeared.is_some()
                 || is_left_behind(held)
@@ -59,7 +59,7 @@ fn candidates(catalogue: &Catalogue, status: &DiskStatus, cluster: &Cluster) -> 
     });
     let dropped = catalogue.dropped().filter(|it| (it.copy.disk, it.copy.node) == (disk, me));
     let dropped = dropped.map(|it| (it.stripe, it.copy.replica));
-    let all = dropped.chain(unlisted.map(|held| (held.volume, held.replica)));
+    let all = dropped.chain(unlisted.map(|held| (held.stripe, held.replica)));
     // The gate would refuse an orphan in every pass.
     let orphans = status.replicas.iter().filter(|held| cluster.is_orphan(catalogue, held));
     let orphans: BTreeSet<_> = orphans.map(|held| held.replica).collect();

@@ -27,7 +27,7 @@ impl Reconciler {
         origin: SnapshotId,
         read_only: bool,
     ) {
-        let (cluster, stripe, replica) = (self.cluster.clone(), new.volume, new.replica);
+        let (cluster, stripe, replica) = (self.cluster.clone(), new.stripe, new.replica);
         // The replica is created with its label, which a cluster recovery needs to tell a snapshot
         // view from a clone.
         let (catalogue, incarnation) = (cluster.catalogue(), cluster.meta.status().incarnation);
@@ -59,7 +59,7 @@ impl Reconciler {
             label.name.is_snapshot_view() && label.incarnation < self.cluster.last_gap()
         };
         if ReplicaLabel::from_bytes(&held.replica_label).is_some_and(is_forgotten) {
-            self.discard(disk, held.volume, held.replica);
+            self.discard(disk, held.stripe, held.replica);
         }
     }
 
