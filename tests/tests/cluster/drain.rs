@@ -110,12 +110,11 @@ fn the_default_is_three_replicas_while_nodes_are_cordoned_or_have_not_started() 
 }
 
 #[test]
-fn a_drained_disk_is_not_removed_while_its_node_is_down() {
+fn a_drained_disk_is_removed_while_its_node_is_down() {
     let cluster = Cluster::formed(Setup::three());
     let disk = first_disk(&cluster, 2);
     cluster.run_at(0, &format!("disk drain {disk}"));
     cluster.stop(2).unwrap();
-    cluster.ask(0, &format!("disk remove {disk}")).exits(1, "without its drain");
-    cluster.run_at(0, &format!("disk undrain {disk}"));
     cluster.run_at(0, &format!("disk remove {disk}"));
+    assert_eq!(items(&cluster.show_at(0, "disk list")).count(), 2);
 }

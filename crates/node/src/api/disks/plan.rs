@@ -120,11 +120,6 @@ pub(super) fn removal(
     }
     match owner {
         Owner::HasItOpen => Ok(Removal::ByOwner),
-        // Only the catalogue records the drain, and only the node can forget the disk.
-        Owner::Silent if disk.draining => Err(Refusal::WouldReturnUndrained {
-            node: name_in(catalogue, disk.node),
-            disk: disk.id,
-        }),
         Owner::ThisNode | Owner::LacksIt | Owner::Silent => Ok(Removal::Here),
     }
 }
@@ -223,15 +218,14 @@ mod tests {
     }
 
     #[test]
-    fn a_drained_disk_is_removed_only_while_its_node_answers() {
+    fn a_disk_is_removed_by_the_node_that_has_it_open() {
         let (catalogue, id) = (after(&[]).0, DiskId::from_u128(7).drive());
-        let returns = Refusal::WouldReturnUndrained { node: "n2".into(), disk: id };
         for (owner, draining, expected) in [
             (Owner::ThisNode, true, Ok(Removal::Here)),
             (Owner::HasItOpen, true, Ok(Removal::ByOwner)),
             (Owner::LacksIt, true, Ok(Removal::Here)),
             (Owner::Silent, false, Ok(Removal::Here)),
-            (Owner::Silent, true, Err(returns)),
+            (Owner::Silent, true, Ok(Removal::Here)),
         ] {
             let disk = Drive { id, node: node(2), draining, ..Drive::default() };
             assert_eq!(removal(&catalogue, &disk, owner), expected, "{owner:?}");

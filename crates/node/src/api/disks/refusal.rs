@@ -26,8 +26,6 @@ pub(super) enum Refusal {
     NotEmpty { volume: String },
     #[error("the disk has stalled, so its node can neither empty nor close it")]
     Stalled,
-    #[error("node {node} does not answer, and would register the disk again without its drain")]
-    WouldReturnUndrained { node: String, disk: DriveId },
 }
 
 impl From<Refusal> for ErrorBody {
@@ -57,10 +55,6 @@ impl From<Refusal> for ErrorBody {
             Refusal::Stalled => {
                 "repair the disk, or restart its node without it; then repeat the command"
             }
-            Refusal::WouldReturnUndrained { disk, .. } => &format!(
-                "start the node first; if the disk will not return, run `{}`, and repeat the command without --if-retired",
-                advice::undrain_disk(disk)
-            ),
         };
         Self::new(code, refusal.to_string(), remedy)
     }
