@@ -1,6 +1,6 @@
 //! Disks and nodes that are drained or cordoned, in clusters without a spare node.
 
-use crate::support::{block_on, demo_cluster};
+use crate::support::{block_on, demo_cluster, items};
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
 use holdfast_tests::verify::{Client, Load};
 use serde_json::Value;

@@ -113,7 +113,7 @@ pub struct NodeStatus {
     #[serde(default)]
     pub restricted: bool,
     /// Whether it is a tie-breaker, which votes and gets no replicas.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub tie_breaker: bool,
     /// The node's scheduling state.
     #[serde(default)]

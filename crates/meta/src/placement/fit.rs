@@ -120,7 +120,8 @@ pub fn reservable_share(held_bytes: u64) -> u64 {
 }
 
 impl<'a> Room<'a> {
-    /// Says how `need` would fit. It prefers to leave the trash alone, and then to move no replica.
+    /// Says how `need` would fit. It leaves the trash alone if it can, but a growth takes the trash of its
+    /// own drives before it moves a replica.
     ///
     /// # Errors
     /// It would not fit even without the trash.
