@@ -32,7 +32,6 @@ mod status;
 mod stripes;
 mod thread;
 mod wake;
-mod whole_status;
 
 pub use crate::{
     core::{
@@ -56,7 +55,6 @@ pub use status::{
     StreamStatus, VolumeStatus,
 };
 pub use thread::ShardThread;
-pub use whole_status::SummedStatus;
 
 use crate::core::{APPEND_BYTES_MAX, WINDOW_BYTES_MAX};
 use holdfast_io::{BufPool, Disk};
