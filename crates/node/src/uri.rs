@@ -159,7 +159,7 @@ mod tests {
     fn no_other_module_formats_a_uri() {
         for name in ["node", "cli", "csi"] {
             let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../{name}/src"));
-            assert_eq!(offenders(&sources), [Path::new(""); 0]);
+            assert_eq!(offenders(&sources), Vec::<std::path::PathBuf>::new());
         }
     }
 }

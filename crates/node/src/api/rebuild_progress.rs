@@ -64,7 +64,7 @@ mod tests {
             RebuildReport { work_done: 250, work_total: 1000, bytes: 64 << 20, elapsed_ms: 2000 };
         let (copied_bytes, bytes_per_s) = (64 << 20, 32 << 20);
         let expected = FillStatus { percent: 25, copied_bytes, bytes_per_s, left_s: Some(6) };
-        assert_eq!(to_api(fill), Some(expected.clone()));
+        assert_eq!(to_api(fill), Some(expected));
         let both = FillStatus { copied_bytes: 128 << 20, bytes_per_s: 64 << 20, ..expected };
         assert_eq!(sum([fill, fill].into_iter()), Some(both));
         let begun = RebuildReport { work_done: 0, work_total: 1000, bytes: 0, elapsed_ms: 0 };

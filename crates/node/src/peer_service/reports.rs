@@ -41,6 +41,8 @@ pub(super) enum AnswerError {
     Security(#[from] security::SecurityError),
     #[error(transparent)]
     Key(#[from] holdfast_keys::KeyError),
+    #[error("the node's state lacks what the query asks for")]
+    Incomplete,
     #[error(transparent)]
     Backup(#[from] holdfast_backup::Error),
     #[error(transparent)]
@@ -57,7 +59,7 @@ pub(crate) async fn handle_query(context: &NodeContext, question: PeerQuery) -> 
 async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerResponse, AnswerError> {
     if let Some((request, reply)) = released::translate(&question) {
         let state = Box::pin(super::state::gather(context, &request)).await?;
-        return Ok(reply(state).expect("a request's only topic is never left out"));
+        return reply(state).ok_or(AnswerError::Incomplete);
     }
     match question {
         PeerQuery::State(request) => {

@@ -73,8 +73,11 @@ impl<'a> Ancestry<'a> {
     fn reverted_to(self, branch: Branch) -> impl Iterator<Item = Branch> {
         let is_own = branch.stripe == self.head.stripe;
         let reverts: &[Revert] = if is_own { &self.source.maps.reverts } else { &[] };
-        Revert::chain(reverts, branch.since)
-            .map(move |revert| Branch { since: revert.since, end: revert.to, ..branch })
+        Revert::chain(reverts, branch.since).map(move |revert| Branch {
+            since: revert.since,
+            end: revert.to,
+            ..branch
+        })
     }
 
     /// Whether a map's LSNs are those of the head's log. A snapshot from before a `volume recover` may

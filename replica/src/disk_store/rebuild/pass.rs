@@ -220,8 +220,10 @@ impl FillHandler<'_> {
             return Err(replica.log.mismatch().into());
         }
         replica.abandon_pass(store);
-        for map in
-            Planner::new(replica, opened, store).needed().into_iter().filter(|map| map.stripe == replica.stripe)
+        for map in Planner::new(replica, opened, store)
+            .needed()
+            .into_iter()
+            .filter(|map| map.stripe == replica.stripe)
         {
             if store
                 .frozen_state(map.id)

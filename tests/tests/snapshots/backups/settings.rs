@@ -50,11 +50,11 @@ fn prepare(rig: &CliCluster) {
 }
 
 fn post(rig: &CliCluster, path: &str, body: &Value) {
-    api(&rig.dir(0), "POST", &format!("/v1/{path}"), &body.to_string());
+    api(rig.dir(0), "POST", &format!("/v1/{path}"), &body.to_string());
 }
 
 fn patch(rig: &CliCluster, volume: &str, body: &Value) -> Value {
-    api(&rig.dir(0), "PATCH", &format!("/v1/volumes/{volume}"), &body.to_string())
+    api(rig.dir(0), "PATCH", &format!("/v1/volumes/{volume}"), &body.to_string())
 }
 
 fn settings(rig: &CliCluster, volume: &str) -> Value {
