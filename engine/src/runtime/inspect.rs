@@ -36,6 +36,10 @@ impl Shard {
             attached.iter().filter_map(|attached| attached.status(self.index(), &mut core, now_ms));
         let mut volumes: Vec<_> = volumes.collect();
         volumes.sort_unstable_by_key(|status| status.volume);
+        // A stripe's only flushes are the barriers of `IDENTIFY`, which the first stripe counts for all.
+        for status in volumes.iter_mut().filter(|status| !status.volume.is_first()) {
+            (status.counters.flushes, status.latencies.flushes) = Default::default();
+        }
         for stripes in volumes.chunk_by_mut(|a, b| a.volume.volume() == b.volume.volume()) {
             stripes[0].counters.flushes +=
                 self.striped(stripes[0].volume.volume()).map_or(0, |it| it.device.flushes());

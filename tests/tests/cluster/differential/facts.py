@@ -16,7 +16,7 @@ LAYOUT = {
 }
 # Those that also differ between two runs with the same layout.
 UNSTABLE = {
-    r"\w+_(ms|us|ns)|(age|offset|left|full_in|growth_window)_s|\w+_seconds(_total|_sum|_bucket)?.value": "times",
+    r"\w+_(ms|us|ns)|(age|offset|left|full_in|growth_window|connected|present)_s|\w+_seconds(_total|_sum|_bucket)?.value": "times",
     r"io|activity.(total|history|active_volume_count)|operations_per_s|cpu_\w+|growth_\w+|measurements": "samples of the load",
     r"leader|term|as_of.(index|since)|\w*nodes?.role|set_\w+.role|group_\w+.value|control_\w+.value": "elections and controllers' passes",
     r"(\w+_)?epoch": "a maintenance engine may start before a client attaches",
