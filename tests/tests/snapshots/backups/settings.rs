@@ -125,3 +125,22 @@ fn one_request_changes_every_setting_and_its_dry_run_changes_none() {
     assert_eq!(settings(&rig, "db"), wanted);
     assert_eq!(patch(&rig, "db", &change)["changes"], json!({}));
 }
+
+#[test]
+fn concurrent_changes_do_not_mix_their_labels() {
+    let rig = empty_cluster(nodes(1));
+    rig.until("status", |it| it["feature_level"]["current"] == it["feature_level"]["newest"]);
+    post(&rig, "volumes", &json!({ "name": "db", "size_bytes": BYTES }));
+    let labels = |a: &str, b: &str| json!({ "labels": { "a": a, "b": b } });
+    let (wanted, dir) = ([labels("1", "0"), labels("0", "1")], rig.dir(0));
+    for _ in 0..10 {
+        patch(&rig, "db", &labels("0", "0"));
+        std::thread::scope(|threads| {
+            for body in &wanted {
+                threads.spawn(move || api(dir, "PATCH", "/v1/volumes/db", &body.to_string()));
+            }
+        });
+        let held = settings(&rig, "db")["labels"].take();
+        assert!(wanted.iter().any(|it| it["labels"] == held), "{held}");
+    }
+}

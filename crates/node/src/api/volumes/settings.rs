@@ -20,7 +20,7 @@ pub(in crate::api) async fn change(
     wanted: &VolumePatch,
 ) -> Result<Plan, ErrorBody> {
     let plan = observe_and_plan(&context.cluster, name, expect, wanted).await?;
-    let request = (context.cluster.clone(), plan.after.clone(), expect.clone(), plan.patch.clone());
+    let request = (context.cluster.clone(), plan.after.clone(), expect.clone(), plan.entry.clone());
     let change = move || {
         let (cluster, volume, expect, patch) = request.clone();
         async move { apply(&cluster, &volume, &expect, patch).await }
