@@ -11,7 +11,7 @@ LAYOUT = {
     r"(\w+_)?lsn|lag|generation": "each stripe has its own log and replica set",
     r"(\w*disk\w*|nodes).(replicas|engines)": "they count the replicas and engines of stripes",
     r"replicas.(used_bytes|blocks)|moves.(freed_)?bytes": "a replica holds one stripe",
-    r"\w*disk\w*.((used|snapshot|size|available|other|free|wal_free)_bytes|\w+_percent)"
+    r"show_capacity.available_bytes|\w*disk\w*.((used|snapshot|size|available|other|free|wal_free)_bytes|\w+_percent)"
     r"|disk_(log_used_bytes|log_fullest_ratio|map_cache_(used|hits|misses)\w+|operation\w+|(size|used|map)_bytes).value": "each part has its own log, maps and reserves",
 }
 # Those that also differ between two runs with the same layout.
