@@ -16,7 +16,7 @@ pub struct Stripe {
     /// The voting replicas and the learners.
     pub set: ReplicaSet,
     /// The number of voters that must hold a write before it is acknowledged. A
-    /// [default minimum](Volume::has_default_minimum) rises with each stripe's own set.
+    /// default minimum rises with each stripe's own set.
     pub min_replicas: u8,
     /// Present after a cluster recovery, until the replicas have confirmed the replica set.
     pub unconfirmed: Option<UnconfirmedVolume>,
