@@ -181,7 +181,7 @@ fn every_dependency_has_its_reason() {
 /// For each format: how its rows in `docs/format.md` begin, and the file and the name of the
 /// constant with its newest version. A new version of a format needs only a row in that table.
 const FORMATS: &[(&str, &str, &str)] = &[
-    ("Data directory", "crates/node/src/config.rs", "FORMAT_VERSION"),
+    ("Data directory", "crates/local/src/config.rs", "FORMAT_VERSION"),
     ("Superblock", "replica/src/store/superblock.rs", "FORMAT_VERSION"),
     ("Map page", "replica/src/store/page.rs", "VERSION"),
     ("Log frame", "crates/wal/src/frame.rs", "VERSION"),
@@ -206,7 +206,7 @@ const FORMATS: &[(&str, &str, &str)] = &[
     ("Metadata snapshot", "crates/meta/src/raft/snapshot.rs", "VERSION"),
     ("Catalogue export", "crates/meta/src/export.rs", "VERSION"),
     ("A node's `keys` file", "crates/trust/src/key_store.rs", "MAGIC"),
-    ("A restricted node's", "crates/node/src/agent/identity.rs", "VERSION"),
+    ("A restricted node's", "crates/agent/src/identity.rs", "VERSION"),
     ("Objects in a backup target", "crates/backup/src/crypto.rs", "VERSION"),
     ("Wire frame", "crates/wire/src/frame.rs", "FRAME_VERSION"),
     ("Wire protocol", "crates/wire/src/peer.rs", "PROTOCOL_VERSION"),

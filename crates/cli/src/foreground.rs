@@ -16,11 +16,12 @@ use holdfast_io::{
     net::Address,
     signature::{DeviceInstance, Fingerprint},
 };
-use holdfast_meta::{LevelPolicy, MANUAL_LEVEL_TAG, Tag};
-use holdfast_node::{
-    Config, DiskConfig, IscsiConfig, NvmeConfig, PlacementConfig, Ready, ScrubConfig,
-    SecurityConfig, StoreConfig, TimingConfig, VolumeConfig, WalLayout,
+use holdfast_local::{
+    Config, DiskConfig, IscsiConfig, NvmeConfig, PlacementConfig, ScrubConfig, SecurityConfig,
+    StoreConfig, TimingConfig, VolumeConfig, WalLayout,
 };
+use holdfast_meta::{LevelPolicy, MANUAL_LEVEL_TAG, Tag};
+use holdfast_node::Ready;
 use holdfast_types::text::printable;
 use std::{
     net::SocketAddr,

@@ -70,7 +70,7 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
             }
         }
         KubernetesCommand::RequestToken { node, join_token_file, data_dir } => {
-            let has_joined = holdfast_node::has_joined_as_restricted(&data_dir);
+            let has_joined = holdfast_local::data_dir::has_joined_as_restricted(&data_dir);
             let request = holdfast_kubernetes::request_token(&node, &join_token_file, has_joined);
             Interrupts::new()?.run(async { request.await.map_err(Failure::from) }).await?;
         }
@@ -166,7 +166,7 @@ fn lost_mounts() -> std::collections::BTreeSet<holdfast_kubernetes::LostMount> {
 }
 
 fn inspect(dir: &Path) -> Result<NodeData, String> {
-    let found = holdfast_node::DataDir::inspect(dir).map_err(|error| error.to_string())?;
+    let found = holdfast_local::DataDir::inspect(dir).map_err(|error| error.to_string())?;
     Ok(NodeData {
         node: found.node.map(|id| id.to_string()),
         place: found.place.display().to_string(),

@@ -41,12 +41,14 @@ pub(crate) enum Layout {
 impl Layout {
     /// Detects the layout of a data directory.
     pub(crate) fn of(data_dir: &Path) -> Self {
-        if data_dir.join(holdfast_node::MARKER).is_file() {
+        if data_dir.join(holdfast_local::data_dir::MARKER).is_file() {
             return Self::Node;
         }
         let nodes = fs::read_to_string(data_dir.join(MARKER)).ok();
         // Without its marker, a directory in use is recognised by the nodes in it.
-        let exists = |index: &u8| node_dir(data_dir, *index).join(holdfast_node::MARKER).is_file();
+        let exists = |index: &u8| {
+            node_dir(data_dir, *index).join(holdfast_local::data_dir::MARKER).is_file()
+        };
         let found = || (1..u8::MAX).take_while(exists).last().map(|index| index + 1);
         match nodes.and_then(|nodes| nodes.trim().parse().ok()).or_else(found) {
             Some(nodes) => Self::Nodes(nodes),
@@ -96,8 +98,8 @@ impl NodesDir {
         Layout::check(data_dir, nodes)?;
         let cannot = |error: io::Error| cannot_use(data_dir, &error);
         if Layout::of(data_dir) == Layout::Blank {
-            holdfast_node::check_mounted(data_dir).map_err(|error| error.to_string())?;
-            holdfast_node::check_path(data_dir).map_err(|error| error.to_string())?;
+            holdfast_local::data_dir::check_mounted(data_dir).map_err(|error| error.to_string())?;
+            holdfast_local::disks::check_path(data_dir).map_err(|error| error.to_string())?;
             check_blank(data_dir)?;
             check(false).await?;
             if !data_dir.exists() {
@@ -200,7 +202,7 @@ mod tests {
     #[tokio::test]
     async fn a_foreign_directory_is_left_unchanged() {
         let single = tempfile::tempdir().unwrap();
-        fs::write(single.path().join(holdfast_node::MARKER), "x").unwrap();
+        fs::write(single.path().join(holdfast_local::data_dir::MARKER), "x").unwrap();
         assert!(Layout::check(single.path(), 1).is_ok());
         let refused = open(single.path(), 3, false).await.unwrap_err().to_string();
         assert!(refused.contains("--nodes 1"), "{refused}");

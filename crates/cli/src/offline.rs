@@ -2,7 +2,7 @@
 
 use crate::{args::OfflineDisk, failure::Failure, layout::Layout};
 use holdfast_io::Disk;
-use holdfast_node::DataDir;
+use holdfast_local::DataDir;
 use holdfast_replica::{Drive, inspect::InspectError};
 use std::{
     io,

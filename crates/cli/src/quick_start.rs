@@ -18,7 +18,8 @@ use crate::{
 };
 use clap::{ArgMatches, Args, Command, parser::ValueSource};
 use holdfast_io::net::{Address, Listener};
-use holdfast_node::{Config, client_bytes_default};
+use holdfast_local::Config;
+use holdfast_node::client_bytes_default;
 use std::{
     ffi::OsString,
     io,

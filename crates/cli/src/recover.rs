@@ -1,9 +1,9 @@
 //! `holdfast cluster recover`: lets a stopped node continue after the loss of its metadata group.
 
 use crate::{failure::Failure, offline, print::print, table::Table};
+use holdfast_local::DataDir;
 use holdfast_node::{
-    DataDir,
-    recover::{RecoverySurvey, SearchPaths, VoterStatus, survey},
+    recover::RecoverySurvey, recover::SearchPaths, recover::VoterStatus, recover::survey,
 };
 use holdfast_types::size;
 use std::{fmt::Write, os::unix::fs::MetadataExt as _, path::Path, process::ExitCode};
@@ -15,8 +15,11 @@ pub(crate) async fn run(
     execute: bool,
 ) -> Result<ExitCode, Failure> {
     // The new files are readable only by their owner, who must therefore be the node's user.
-    let owner =
-        dir.join(holdfast_node::MARKER).metadata().or_else(|_| dir.metadata()).map(|it| it.uid());
+    let owner = dir
+        .join(holdfast_local::data_dir::MARKER)
+        .metadata()
+        .or_else(|_| dir.metadata())
+        .map(|it| it.uid());
     if let Some(uid) =
         owner.ok().filter(|uid| execute && *uid != rustix::process::geteuid().as_raw())
     {

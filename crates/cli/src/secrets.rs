@@ -3,7 +3,7 @@
 use crate::args::{ClientArgs, SecurityArgs};
 use crate::failure::Failure;
 use holdfast_io::text;
-use holdfast_node::SecurityConfig;
+use holdfast_local::SecurityConfig;
 use holdfast_trust::Token;
 use std::{env, path::Path};
 
@@ -40,7 +40,7 @@ pub(crate) fn of_node(
     Ok(SecurityConfig {
         secure: args.secure,
         join_token: token(args.join_token_file.as_deref(), JOIN_TOKEN)
-            .map_err(|failure| holdfast_node::UnreadableToken(failure.to_string()))
+            .map_err(|failure| holdfast_local::UnreadableToken(failure.to_string()))
             .transpose(),
         join_token_file: args.join_token_file.clone(),
         nbd_plain: args.nbd_plain,

@@ -2,7 +2,7 @@
 //! size, so three nodes on one machine could use more space for logs than for the volume.
 
 use crate::args::StoreArgs;
-use holdfast_node::VolumeConfig;
+use holdfast_local::VolumeConfig;
 
 /// The ratio of the volume's size to the log's size, within the bounds of `SEGMENT_MIB`.
 const PARTS: u64 = 64;

@@ -1,61 +1,25 @@
 //! Implements the management API. A read queries other nodes for their state. A change is proposed
 //! to the metadata group, and the handler then waits for it to take effect.
 
-pub(crate) mod attach;
-mod auth;
-mod backups;
-mod capacity;
-mod clocks;
-mod creation;
-mod data_loss;
-mod default_replicas;
-mod defaults;
-mod diagnostics;
+pub mod auth;
+mod backup_service;
+mod diagnostics_service;
 pub(crate) mod disks;
-mod errors;
-mod events;
-mod faults;
 mod feature_level;
-#[cfg(test)]
-mod fixtures;
-mod formation;
-mod from_peer;
 mod grants;
-mod growth;
-mod labels;
-mod moves;
 mod node_service;
 mod nodes;
-mod orphans;
-mod placement_rules;
-mod preconditions;
-mod provisioning;
-mod qos;
-mod read_only;
 mod readiness;
-mod rebuild_progress;
-mod recover;
 pub(crate) mod restricted;
-mod schedules;
-mod snapshots;
-mod stripes;
-mod survey;
-mod trash;
+mod schedule_service;
+mod snapshot_service;
+mod trash_service;
 mod values;
-mod verify;
-mod view;
 mod volume_service;
-pub(crate) mod volumes;
 
-pub use backups::stored_volume;
+pub use holdfast_protect::backups::api::stored_volume;
 
-use crate::{
-    cluster::PROPOSE_MAX,
-    context::NodeContext,
-    metrics::{Detail, Metrics},
-    security::wrapping_keys,
-    storage::catalogue_backups,
-};
+use crate::context::NodeContext;
 use holdfast_api::{
     Caller, ClusterApi, HealthApi, ServiceFuture,
     operation::Needs,
@@ -65,9 +29,11 @@ use holdfast_api::{
         VolumeDefaults, WrappingKeys,
     },
 };
+use holdfast_cluster::{PROPOSE_MAX, security::wrapping_keys};
+use holdfast_health::{metrics::Detail, view::ClusterView};
 use holdfast_io::net::Address;
+use holdfast_local::catalogue_backups;
 use tokio::sync::watch;
-use view::ClusterView;
 
 /// Serves the management API on this node.
 pub(crate) struct ApiService {
@@ -77,8 +43,6 @@ pub(crate) struct ApiService {
     registered: watch::Receiver<bool>,
     readiness: readiness::Readiness,
     seeds: watch::Sender<Vec<String>>,
-    metrics: Metrics,
-    diagnostics: diagnostics::SharedResults,
 }
 
 impl ApiService {
@@ -88,26 +52,23 @@ impl ApiService {
         registered: watch::Receiver<bool>,
         seeds: watch::Sender<Vec<String>>,
     ) -> Self {
-        let (metrics, diagnostics) = (Metrics::default(), diagnostics::SharedResults::default());
         Self {
             readiness: readiness::Readiness::new(context.cluster.clone()),
             context,
             listeners,
             registered,
             seeds,
-            metrics,
-            diagnostics,
         }
     }
 
     async fn metrics_page(&self, detail: Detail) -> Result<String, ErrorBody> {
-        self.metrics.page(&self.context, detail).await.map_err(|gone| {
+        self.context.health.metrics.page(&self.context.health, detail).await.map_err(|gone| {
             ErrorBody::new(ErrorCode::Unavailable, gone.to_string(), "start the node again")
         })
     }
 
     async fn changed(&self, name: &str, notice: Option<String>) -> Result<Changed, ErrorBody> {
-        let volume = ClusterView::volume(&self.context, name).await?;
+        let volume = ClusterView::volume(&self.context.health, name).await?;
         Ok(Changed { volume, notice, missing_settings: None })
     }
 }
@@ -160,11 +121,11 @@ impl ClusterApi for ApiService {
     fn status(&self, caller: Caller) -> ServiceFuture<'_, Status> {
         Box::pin(async move {
             let (view, level) = tokio::join!(
-                ClusterView::collect(&self.context),
+                ClusterView::collect(&self.context.health),
                 feature_level::status(&self.context.cluster)
             );
             // Released clients parse only `nbd://` here, and add TLS themselves.
-            let plain = crate::uri::TlsPolicy::default();
+            let plain = holdfast_cluster::uri::TlsPolicy::default();
             let status = Status {
                 security: auth::status_of(&self.context, &view.states),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -184,7 +145,9 @@ impl ClusterApi for ApiService {
     }
 
     fn events(&self, since_ms: u64) -> ServiceFuture<'_, Vec<Event>> {
-        Box::pin(async move { Ok(events::since(&self.context.cluster, since_ms).await) })
+        Box::pin(async move {
+            Ok(holdfast_health::events::since(&self.context.cluster, since_ms).await)
+        })
     }
 
     fn export_cluster(&self) -> ServiceFuture<'_, ClusterExport> {
@@ -214,18 +177,20 @@ impl ClusterApi for ApiService {
     }
 
     fn capacity(&self, volumes: CapacityQuery) -> ServiceFuture<'_, Capacity> {
-        Box::pin(capacity::show(&self.context, volumes))
+        Box::pin(holdfast_volumes::capacity::show(&self.context.cluster, volumes))
     }
 
     fn defaults(&self) -> ServiceFuture<'_, VolumeDefaults> {
-        Box::pin(async { Ok(defaults::show(&self.context.cluster)) })
+        Box::pin(async { Ok(holdfast_volumes::defaults::show(&self.context.cluster)) })
     }
 
     fn set_defaults(&self, set: SetDefaults) -> ServiceFuture<'_, VolumeDefaults> {
-        Box::pin(defaults::set(&self.context.cluster, set))
+        Box::pin(holdfast_volumes::defaults::set(&self.context.cluster, set))
     }
 
     fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {
-        Box::pin(async move { placement_rules::rebalance(&self.context, rebalance).await })
+        Box::pin(async move {
+            holdfast_volumes::placement_rules::rebalance(&self.context.cluster, rebalance).await
+        })
     }
 }

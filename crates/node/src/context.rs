@@ -1,19 +1,19 @@
 //! The shared handles that the management API, the metrics page and the peer service use.
 //! Controllers and frontends must not import this module, and take only the handles that they need.
 
-use crate::{
-    cluster::Cluster,
-    config::{PlacementConfig, StoreConfig},
-    controllers::{backups::Backups, data_dir_monitor::DataDirFault, scrub::ScrubSchedule},
-    diagnostics::Diagnostics,
-    frontends::{
-        attach_failures::AttachFailures, clients::ClientRegistry, exports::ExportList,
-        partition_check::SectorSizeMismatches, portals::Portals,
-    },
-    security::Security,
-    storage::{added_disks::AddedDisks, disks::DiskInventory, known_disks::KnownDisks},
+use crate::controllers::data_dir_monitor::DataDirFault;
+use holdfast_cluster::{Cluster, security::Security};
+use holdfast_health::HealthContext;
+use holdfast_local::{
+    PlacementConfig, StoreConfig, added_disks::AddedDisks, disks::DiskInventory,
+    known_disks::KnownDisks,
 };
-use holdfast_meta::repair_controller::RepairPolicy;
+use holdfast_protect::backups::Backups;
+use holdfast_serving::{
+    attach_failures::AttachFailures, clients::ClientRegistry, exports::ExportList,
+    partition_check::SectorSizeMismatches, portals::Portals,
+};
+use holdfast_volumes::scrub::ScrubSchedule;
 use std::{path::PathBuf, sync::Arc};
 
 /// Every shared handle of a node. Cloned handles share the same state.
@@ -36,10 +36,8 @@ pub(crate) struct NodeHandles {
     pub(crate) store: StoreConfig,
     pub(crate) added_disks: AddedDisks,
     pub(crate) known_disks: KnownDisks,
-    pub(crate) diagnostics: Diagnostics,
+    pub(crate) health: Arc<HealthContext>,
     pub(crate) scrubs: ScrubSchedule,
-    /// The policy for placing and replacing replicas.
-    pub(crate) rules: RepairPolicy,
     /// The tags of this node and its disks.
     pub(crate) placement: PlacementConfig,
 }

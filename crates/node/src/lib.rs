@@ -21,6 +21,14 @@
 //! `controllers`, `diagnostics`, `context`, `metrics`, `api`, `peer_service`, `recover`, `startup`,
 //! `agent`, `successor`.
 
+pub mod api;
+mod context;
+mod controllers;
+mod peer_service;
+pub mod recover;
+mod startup;
+mod successor;
+
 /// Whether this build has the `dev` profile, whose control plane is not optimised.
 pub const IS_DEVELOPMENT_BUILD: bool = cfg!(debug_assertions);
 
@@ -30,48 +38,9 @@ const _: () = assert!(
     "mutants must not be compiled into a release build"
 );
 
-mod agent;
-mod api;
-mod clock;
-mod cluster;
-mod config;
-mod context;
-mod controllers;
-mod diagnostics;
-mod error;
-mod frontends;
-mod metrics;
-mod peer;
-mod peer_service;
-pub mod recover;
-mod security;
-mod startup;
-mod storage;
-mod successor;
-pub mod uri;
-
-pub use agent::run_restricted;
-pub use api::stored_volume;
-pub use config::{
-    Config, DiskConfig, FORMAT_VERSION, IscsiConfig, LogDisk, NvmeConfig, PlacementConfig,
-    SHARDS_MAX, ScrubConfig, SecurityConfig, StoreConfig, TimingConfig, UnreadableToken,
-    VolumeConfig, WalLayout,
-};
-
-pub use error::{NodeError, NotMounted};
-pub use frontends::client_limits::client_bytes_default;
-pub use startup::lifecycle::run;
-pub use startup::preflight::check_settings;
-pub use startup::ready::{Ready, ReadyVolume};
-pub use startup::shards::shard_count;
-pub use storage::added_disks::added_disks;
-pub use storage::catalogue_backups;
-pub use storage::data_dir::{
-    DataDir, DataDirSummary, MARKER, check_mounted, has_joined_as_restricted,
-};
-pub use storage::disk_parts::divided_disks;
-pub use storage::disks::{check_new_disk, check_path, drive_without_first_part};
-pub use storage::known_disks::known_parts;
-pub use storage::memory::arena_bytes;
-pub use storage::mounts::file_system_of;
+pub use holdfast_agent::run_restricted;
+pub use holdfast_cluster::{Ready, ReadyVolume, uri};
+pub use holdfast_protect::backups::api::stored_volume;
+pub use holdfast_serving::client_limits::client_bytes_default;
+pub use startup::{lifecycle::run, preflight::check_settings, shards::shard_count};
 pub use successor::{Successor, TakeoverError};

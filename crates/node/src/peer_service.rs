@@ -6,16 +6,16 @@ mod restricted;
 mod snapshots;
 mod state;
 
-use crate::{
-    context::NodeContext,
-    frontends::{acceptor::Acceptor, relay},
+use crate::context::NodeContext;
+use bytes::Bytes;
+use holdfast_cluster::{
     peer::{PeerHandler, PeerQuery, PeerResponse, RelayOrigin},
     security::enrol,
 };
-use bytes::Bytes;
 use holdfast_io::net::Stream;
 use holdfast_link::gate::admission::{AdmissionReply, Applicant};
 use holdfast_meta::{BoxFuture, FeatureLevel, OutdatedPeer};
+use holdfast_serving::{acceptor::Acceptor, relay};
 use holdfast_trust::Fingerprint;
 use holdfast_types::{NodeId, StripeId};
 use std::net::SocketAddr;

@@ -3,15 +3,13 @@
 
 mod disks;
 
-use crate::{
-    DataDir, NodeError,
-    clock::now,
+use holdfast_cluster::{
     peer::{NodeIdentity, PeerPool},
     security,
-    storage::catalogue_backups,
 };
 use holdfast_io::text;
 use holdfast_link::gate::PeerGate;
+use holdfast_local::{DataDir, NodeError, catalogue_backups, clock::now};
 use holdfast_meta::{CatalogueExport, CatalogueExportError, Incarnation, MetaError, recover};
 use holdfast_trust::KeyStore;
 use holdfast_types::NodeId;

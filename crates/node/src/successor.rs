@@ -6,17 +6,16 @@
 
 mod listeners;
 
-use crate::{
-    Config, DataDir, NodeError, added_disks,
-    agent::Identity,
-    divided_disks,
-    security::{self, wrapping_keys},
-};
+use holdfast_agent::Identity;
 use holdfast_api::{
     client::{Client, ClientError},
     types::{DiskStatus, Reason, Status, VolumeState, VolumeStatus},
 };
+use holdfast_cluster::security::{self, wrapping_keys};
 use holdfast_keys::{KeyError, Keyring};
+use holdfast_local::{
+    Config, DataDir, NodeError, added_disks::added_disks, disk_parts::divided_disks,
+};
 use holdfast_meta::{CatalogueExport, CatalogueExportError, FeatureLevel};
 use holdfast_replica::{Drive, StoreError, disk_ids_at};
 use std::{collections::BTreeSet, path::Path, time::Duration};

@@ -90,7 +90,7 @@ fn above_the_data_plane_only_the_gate_destroys_a_replica() {
     let of_replicas =
         calls.iter().filter(|it| it.contains("_replica ") && !it.starts_with("engine/"));
     let files: BTreeSet<_> = of_replicas.filter_map(|it| it.split(' ').next()).collect();
-    assert_eq!(files, ["crates/node/src/controllers/reconcile/gate.rs"].into());
+    assert_eq!(files, ["crates/volumes/src/reconcile/gate.rs"].into());
 }
 
 #[test]

@@ -6,8 +6,8 @@ use super::{
 };
 use clap::{Args, ValueEnum};
 use holdfast_api::types::ZoneRule;
+use holdfast_local::PlacementConfig;
 use holdfast_meta::{FillLimits, Tag, Tags, VolumeName};
-use holdfast_node::PlacementConfig;
 use holdfast_values::{list, trim};
 use std::{collections::BTreeMap, path::PathBuf, str::FromStr};
 

@@ -5,7 +5,7 @@ use super::{
     values::{Backend, DurationArg, size},
 };
 use clap::Args;
-use holdfast_node::{LogDisk, SHARDS_MAX};
+use holdfast_local::{LogDisk, SHARDS_MAX};
 use std::path::PathBuf;
 
 /// The help heading of the disk settings.

@@ -37,7 +37,7 @@ pub(super) fn check(choice: BackendChoice, disks: usize, shards: usize) -> Vec<F
 
 /// Each disk registers an arena with its own ring, and each registration counts against the limit.
 fn memory_lock(choice: BackendChoice, disks: usize, shards: usize) -> Verdict {
-    let arena_bytes = holdfast_node::arena_bytes(shards);
+    let arena_bytes = holdfast_local::memory::arena_bytes(shards);
     let pools = [BufPool::new(arena_bytes)];
     let open = |_| open_disk(Path::new(ANY_DIRECTORY), BackendChoice::Uring, &pools);
     let needed = size::show((arena_bytes * disks) as u64);

@@ -54,8 +54,9 @@ impl BlockDevice {
     pub(super) fn cache(&self) -> Verdict {
         let name = self.0.file_name().unwrap_or_default().to_string_lossy();
         let backing = self.attribute("loop/backing_file");
-        let backing_mount =
-            backing.as_ref().and_then(|file| holdfast_node::file_system_of(Path::new(file)));
+        let backing_mount = backing
+            .as_ref()
+            .and_then(|file| holdfast_local::mounts::file_system_of(Path::new(file)));
         let is_in_memory =
             backing_mount.is_some_and(|it| matches!(&*it.kind, "tmpfs" | "ramfs" | "devtmpfs"));
         if is_in_memory || name.starts_with("zram") || name.starts_with("ram") {
@@ -129,7 +130,7 @@ fn usable(path: &Path, device: Option<&BlockDevice>, may_overwrite: bool) -> io:
     if !disk_ids_at(path)?.is_empty() {
         return Ok(Verdict::ok("the device is a Holdfast disk"));
     }
-    if holdfast_node::drive_without_first_part(path).is_some() {
+    if holdfast_local::disks::drive_without_first_part(path).is_some() {
         return Ok(Verdict::new(
             Severity::Warning,
             "the device is a Holdfast disk whose first part is damaged".to_owned(),

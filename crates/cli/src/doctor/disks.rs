@@ -6,8 +6,9 @@ use super::{
     flush,
 };
 use holdfast_io::{BackendChoice, mountinfo::MountEntry, open_disk};
-use holdfast_node::{
-    Config, added_disks, check_mounted, check_new_disk, check_path, file_system_of,
+use holdfast_local::{
+    Config, added_disks::added_disks, data_dir::check_mounted, disks::check_new_disk,
+    disks::check_path, mounts::file_system_of,
 };
 use holdfast_replica::disk_ids_at;
 use std::{
@@ -51,7 +52,7 @@ pub(super) fn locations(config: &Config) -> (Vec<Location>, Option<Finding>) {
         Verdict::new(Severity::Warning, message, ACCESS_REMEDY)
             .about("path", config.data_dir.display())
     });
-    let configured = holdfast_node::divided_disks(config);
+    let configured = holdfast_local::disk_parts::divided_disks(config);
     let disks =
         configured.iter().chain(added.iter().flatten()).map(|disk| (&disk.path, Role::Disk));
     let log_disk = config.store.log_disk.iter().map(|log| (&log.path, Role::LogDisk));
@@ -69,13 +70,14 @@ pub(super) fn locations(config: &Config) -> (Vec<Location>, Option<Finding>) {
 /// The number of parts of all disks, each of which has its own ring.
 pub(super) fn count(locations: &[Location], config: &Config) -> usize {
     // The node's list has the ids, and reading it cannot hang on a disk.
-    let parts = |it: &Location| holdfast_node::known_parts(&config.data_dir, &it.path);
+    let parts =
+        |it: &Location| holdfast_local::known_disks::known_parts(&config.data_dir, &it.path);
     locations.iter().filter(|location| location.role == Role::Disk).map(parts).sum()
 }
 
 /// Names a divided drive. This is only a note, because a cap on requests cannot be seen from here.
 pub(super) fn division(location: &Location, config: &Config) -> Option<Finding> {
-    let parts = holdfast_node::known_parts(&config.data_dir, &location.path);
+    let parts = holdfast_local::known_disks::known_parts(&config.data_dir, &location.path);
     (location.role == Role::Disk && parts > 1).then(|| {
         let message = format!(
             "it is divided into {parts} parts with a log each; a cloud disk, or any drive that one \

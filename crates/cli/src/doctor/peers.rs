@@ -4,8 +4,8 @@
 
 use super::{Finding, Severity, Verdict};
 use holdfast_api::{client::Client, types::NodeClock};
+use holdfast_local::{Config, catalogue_backups};
 use holdfast_meta::CatalogueExport;
-use holdfast_node::{Config, catalogue_backups};
 use holdfast_trust::{SKEW_MAX_S, now_s};
 use jiff::fmt::rfc2822::DateTimeParser;
 use std::{

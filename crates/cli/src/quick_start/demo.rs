@@ -12,7 +12,7 @@ use holdfast_api::{
     client::{Client, ClientError},
     types::{AttachVolume, CreateVolume, ErrorBody, ErrorCode, VolumeState, VolumeStatus},
 };
-use holdfast_node::VolumeConfig;
+use holdfast_local::VolumeConfig;
 use holdfast_types::advice;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

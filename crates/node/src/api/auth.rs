@@ -1,13 +1,7 @@
 //! Authenticates API callers, and implements the operations on keys and the audit log.
 
-use super::{ApiService, errors, formation, grants};
-use crate::{
-    clock::merge_logs,
-    cluster::{Cluster, NodeStates, PROPOSE_MAX, Scope, name_of},
-    context::NodeContext,
-    peer::{self, PeerQuery},
-    security::{self, TokenRejection, audit::AUDIT_MAX, expiry, key_rotation, volume_keys},
-};
+use super::{ApiService, grants};
+use crate::context::NodeContext;
 use holdfast_api::{
     AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin, SecurityApi,
     ServerConfig, ServiceFuture,
@@ -17,7 +11,16 @@ use holdfast_api::{
         NewToken, Rewrapped, Role, Secured, SecurityStatus,
     },
 };
+use holdfast_cluster::{
+    NodeStates, PROPOSE_MAX, Scope,
+    api::errors,
+    name_of,
+    peer::{self, PeerQuery},
+    security::{self, TokenRejection, audit::AUDIT_MAX, expiry, key_rotation, volume_keys},
+};
+use holdfast_local::clock::merge_logs;
 use holdfast_trust::{Authority, Right};
+use holdfast_volumes::formation;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
@@ -82,7 +85,7 @@ impl AccessControl for ApiService {
         named: holdfast_api::NamedObjects,
         role: Role,
     ) -> GuardFuture<'_, ErrorBody> {
-        Box::pin(self.with_faults(error, dependencies, named, role))
+        Box::pin(self.context.health.with_faults(error, dependencies, named, role))
     }
 
     fn audit_refusal(&self, event: AuditEvent, why: &str) {
@@ -127,7 +130,7 @@ impl SecurityApi for ApiService {
             let context = &self.context;
             let mut left_out = None;
             if generation(context).await? == 0 {
-                left_out = formation::wait_for_nodes(context).await;
+                left_out = formation::wait_for_nodes(&context.cluster).await;
                 renew(context, 0).await?;
             }
             let catalogue = context.cluster.catalogue();
@@ -176,7 +179,9 @@ impl SecurityApi for ApiService {
                 });
             }
             all.sort_by(|a, b| a.volume.cmp(&b.volume));
-            all.extend(super::backups::targets::rewrap(context, &nodes).await);
+            all.extend(
+                holdfast_protect::backups::api::targets::rewrap(&context.backups, &nodes).await,
+            );
             Ok(all)
         })
     }
@@ -240,7 +245,7 @@ async fn renew(context: &NodeContext, from: u64) -> Result<(), ErrorBody> {
     let Ok(renewed) = timeout(RENEW_MAX, key_rotation::renew(&context.security, from)).await else {
         let message = format!(
             "the key change is still in progress, waiting for {}",
-            waits_for(&context.cluster).join(", ")
+            key_rotation::waits_for(&context.cluster).join(", ")
         );
         return Err(ErrorBody::new(
             ErrorCode::Timeout,
@@ -257,16 +262,6 @@ async fn renew(context: &NodeContext, from: u64) -> Result<(), ErrorBody> {
         .record(format!("cluster: switched to new keys, generation {}", from + 1));
     security::propagate(&context.security).await;
     Ok(())
-}
-
-pub(super) fn waits_for(cluster: &Cluster) -> Vec<String> {
-    let catalogue = cluster.catalogue();
-    let due = catalogue
-        .trust_store()
-        .nodes()
-        .into_iter()
-        .filter(|node| catalogue.trust_store().due(*node).is_some());
-    due.map(|node| name_of(cluster, node)).collect()
 }
 
 async fn status(context: &NodeContext) -> SecurityStatus {
@@ -288,7 +283,7 @@ pub(super) fn status_of(context: &NodeContext, states: &NodeStates) -> SecurityS
         secure: trust_store.is_secure(),
         generation: trust_store.generation(),
         authority: trust_store.authority().map(Authority::pem),
-        waits_for: waits_for(&context.cluster),
+        waits_for: key_rotation::waits_for(&context.cluster),
         warnings,
         expiry_warnings: expiry::warnings(
             context.cluster.catalogue().grants(),

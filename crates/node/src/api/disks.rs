@@ -6,5 +6,7 @@ mod plan;
 mod refusal;
 mod remove;
 
-pub(super) use {add::add, remove::remove};
-pub(crate) use {add::add_for_peer, remove::remove_for_peer};
+pub(super) use add::add;
+pub(crate) use add::add_for_peer;
+pub(super) use remove::remove;
+pub(crate) use remove::remove_for_peer;

@@ -1,14 +1,11 @@
 //! Showing and raising the cluster's feature level.
 
-use super::errors;
-use crate::{
-    cluster::{Cluster, PROPOSE_MAX},
-    context::NodeContext,
-};
+use crate::context::NodeContext;
 use holdfast_api::{
     standby::Waiting,
     types::{ErrorBody, ErrorCode, FeatureLevelStatus, RaiseLevel, Reason},
 };
+use holdfast_cluster::{Cluster, PROPOSE_MAX, api::errors};
 use holdfast_meta::FeatureLevel;
 use std::time::Duration;
 use tokio::{task::spawn_blocking, time::timeout};

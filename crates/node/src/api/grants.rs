@@ -1,12 +1,7 @@
 //! Creates, lists and revokes API tokens and client credentials.
 
-use super::{auth, errors};
-use crate::clock::format_time;
-use crate::{
-    cluster::{Cluster, PROPOSE_MAX},
-    context::NodeContext,
-    security::{self, clocks},
-};
+use super::auth;
+use crate::context::NodeContext;
 use holdfast_api::{
     GrantKind,
     types::{
@@ -14,6 +9,12 @@ use holdfast_api::{
         Secret,
     },
 };
+use holdfast_cluster::{
+    Cluster, PROPOSE_MAX,
+    api::errors,
+    security::{self, clocks},
+};
+use holdfast_local::clock::format_time;
 use holdfast_meta::{Catalogue, Command, LifecyclePhase, Node, SecurityChange};
 use holdfast_trust::{Clocks, Fingerprint, Grant, Grants, Right, Token, TrustError};
 use holdfast_types::VolumeId;

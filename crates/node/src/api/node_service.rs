@@ -1,6 +1,6 @@
 //! Dispatches the operations on nodes and disks to their handlers.
 
-use super::{ApiService, clocks, errors, nodes, placement_rules, view::ClusterView};
+use super::{ApiService, nodes};
 use holdfast_api::{
     DiskApi, NodeApi, ServiceFuture,
     types::{
@@ -8,18 +8,23 @@ use holdfast_api::{
         NodeStatus, RemovedNode, SetDiskLimits, SetDuty,
     },
 };
+use holdfast_cluster::api::errors;
+use holdfast_health::{clocks, view::ClusterView};
 use holdfast_types::{DriveId, NodeId};
+use holdfast_volumes::placement_rules;
 
 impl ApiService {
     async fn node(&self, id: NodeId) -> Result<NodeStatus, ErrorBody> {
         let id = id.to_string();
-        let mut nodes = ClusterView::without_volumes(&self.context).await.nodes().into_iter();
+        let mut nodes =
+            ClusterView::without_volumes(&self.context.health).await.nodes().into_iter();
         nodes.find(|node| node.id == id).ok_or_else(|| errors::no_node(&id))
     }
 
     async fn disk(&self, id: DriveId) -> Result<DiskStatus, ErrorBody> {
         let id = id.to_string();
-        let mut disks = ClusterView::without_volumes(&self.context).await.disks().into_iter();
+        let mut disks =
+            ClusterView::without_volumes(&self.context.health).await.disks().into_iter();
         disks.find(|disk| disk.id == id).ok_or_else(|| errors::no_disk(&id))
     }
 }
@@ -27,7 +32,7 @@ impl ApiService {
 #[deny(clippy::missing_trait_methods)]
 impl NodeApi for ApiService {
     fn nodes(&self) -> ServiceFuture<'_, Vec<NodeStatus>> {
-        Box::pin(async { Ok(ClusterView::without_volumes(&self.context).await.nodes()) })
+        Box::pin(async { Ok(ClusterView::without_volumes(&self.context.health).await.nodes()) })
     }
 
     fn clocks(&self) -> ServiceFuture<'_, Vec<NodeClock>> {
@@ -37,7 +42,7 @@ impl NodeApi for ApiService {
     fn join(&self, join: JoinCluster) -> ServiceFuture<'_, Vec<NodeStatus>> {
         Box::pin(async move {
             nodes::join(&self.context, &self.seeds, self.registered.clone(), join).await?;
-            Ok(ClusterView::without_volumes(&self.context).await.nodes())
+            Ok(ClusterView::without_volumes(&self.context.health).await.nodes())
         })
     }
 
@@ -56,7 +61,7 @@ impl NodeApi for ApiService {
     }
 
     fn preview_drain(&self, node: String) -> ServiceFuture<'_, MovePlan> {
-        Box::pin(async move { placement_rules::preview_drain(&self.context, &node).await })
+        Box::pin(async move { placement_rules::preview_drain(&self.context.cluster, &node).await })
     }
 
     fn remove_node(&self, node: String, force: bool) -> ServiceFuture<'_, ()> {
@@ -87,13 +92,15 @@ impl DiskApi for ApiService {
 
     fn set_disk_limits(&self, disk: String, set: SetDiskLimits) -> ServiceFuture<'_, DiskStatus> {
         Box::pin(async move {
-            let id = placement_rules::set_limits(&self.context, &disk, set).await?;
+            let id = placement_rules::set_limits(&self.context.cluster, &disk, set).await?;
             self.disk(id).await
         })
     }
 
     fn preview_disk_drain(&self, disk: String) -> ServiceFuture<'_, MovePlan> {
-        Box::pin(async move { placement_rules::preview_disk_drain(&self.context, &disk).await })
+        Box::pin(
+            async move { placement_rules::preview_disk_drain(&self.context.cluster, &disk).await },
+        )
     }
 
     fn drain_disk(&self, disk: String) -> ServiceFuture<'_, DiskStatus> {
@@ -104,13 +111,13 @@ impl DiskApi for ApiService {
     }
 
     fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {
-        Box::pin(async { Ok(ClusterView::without_volumes(&self.context).await.disks()) })
+        Box::pin(async { Ok(ClusterView::without_volumes(&self.context.health).await.disks()) })
     }
 
     fn add_disk(&self, add: AddDisk) -> ServiceFuture<'_, DiskStatus> {
         Box::pin(async move {
             let id = super::disks::add(&self.context, add).await?.to_string();
-            let disks = ClusterView::without_volumes(&self.context).await.disks();
+            let disks = ClusterView::without_volumes(&self.context.health).await.disks();
             disks.into_iter().find(|disk| disk.id == id).ok_or_else(|| {
                 let message = "the disk is open, but is not registered with the cluster yet";
                 ErrorBody::new(ErrorCode::Timeout, message, "check `holdfast disk list` later")

@@ -2,13 +2,13 @@
 
 pub(super) mod plan;
 
-use super::errors;
-use crate::{
-    cluster::{Cluster, PROPOSE_MAX},
-    context::NodeContext,
+use crate::context::NodeContext;
+use holdfast_api::types::{ErrorBody, ErrorCode, JoinCluster, NodeDuty};
+use holdfast_cluster::{
+    Cluster, PROPOSE_MAX,
+    api::errors,
     security::{self, key_rotation},
 };
-use holdfast_api::types::{ErrorBody, ErrorCode, JoinCluster, NodeDuty};
 use holdfast_meta::{Command, SchedulingState, SecurityChange};
 use holdfast_types::NodeId;
 use plan::{Refusal, Step};

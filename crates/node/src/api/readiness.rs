@@ -1,7 +1,7 @@
 //! Decides, in front of all operations, whether a starting node can serve a request (ADR 0117).
 
-use crate::cluster::{Cluster, PROPOSE_MAX, Stage};
 use holdfast_api::{operation::Needs, types::ErrorBody};
+use holdfast_cluster::{Cluster, PROPOSE_MAX, Stage};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 

@@ -1,56 +1,24 @@
 //! Places the engines of restricted nodes, and carries out their authorized requests (ADR 0115).
 
-use super::{
-    attach, errors,
-    nodes::{self, plan::NameHolder},
-    view::{ClusterView, stale_reason},
-    volumes::settings,
-};
-use crate::{
-    cluster::{Cluster, Fitness, PROPOSE_MAX, REPORT_MAX, Scope},
-    context::NodeContext,
-    peer::restricted::{Contacts, Directory, Engine, Leader, Reply, Request},
-    security::restricted::Permit,
-};
+use super::nodes::{self, plan::NameHolder};
+use crate::context::NodeContext;
 use holdfast_api::{
     AuditEvent,
     types::{ChangeLabels, ErrorBody, ErrorCode, Expect, VolumePatch},
 };
+use holdfast_cluster::{
+    Cluster, PROPOSE_MAX, REPORT_MAX,
+    api::errors,
+    peer::restricted::{Contacts, Directory, Engine, Leader, Reply, Request},
+    restricted_processes::DOWN_AFTER_MS,
+    security::restricted::Permit,
+};
+use holdfast_health::view::{ClusterView, stale_reason};
 use holdfast_meta::{Catalogue, Command, ComputeChange, Node, Volume};
 use holdfast_trust::{Fingerprint, now_s};
 use holdfast_types::NodeId;
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
-
-/// The silence after which a restricted node counts as down. It allows for the node's search for a new
-/// leader, in which each dead storage node costs it three seconds.
-pub(super) const DOWN_AFTER_MS: u64 = 15_000;
-
-/// Chooses the node that runs the engine when a volume is attached to `user`, and checks that it has
-/// the volume's key. Only a restricted node does not run the engine itself.
-pub(super) async fn engine_node(
-    cluster: &Cluster,
-    volume: &Volume,
-    user: NodeId,
-) -> Result<NodeId, ErrorBody> {
-    let catalogue = cluster.catalogue();
-    if !catalogue.is_restricted(user) {
-        return errors::check_key(cluster, user, volume).await.map(|()| user);
-    }
-    let hosts: BTreeSet<NodeId> = volume.voters().map(|copy| copy.node).collect();
-    let answers = cluster.reports(&Scope::disks(hosts.clone())).await;
-    let mut nodes: Vec<NodeId> = hosts.into_iter().filter(|it| answers.contains_key(it)).collect();
-    let hosts = Box::pin(cluster.engine_hosts(nodes.clone())).await;
-    let is_unfit = |node| hosts.fitness(&catalogue, volume.id, node) == Fitness::Unfit;
-    attach::plan::rank_hosts(&catalogue, volume, &mut nodes, is_unfit);
-    let mut failure = attach::refusal::Refusal::NoHost(volume.name.clone()).into();
-    for node in nodes {
-        match errors::check_key(cluster, node, volume).await {
-            Ok(()) => return Ok(node),
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
-}
+use holdfast_volumes::settings;
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 /// Carries out a request. It takes the node and the volume from `permit`, so a request cannot reach
 /// more than its rule has checked.
@@ -96,11 +64,13 @@ pub(crate) async fn answer(
         }
         (Request::Status, Permit::Member(node)) => {
             let volumes: Vec<_> = held_by(catalogue, node.id).collect();
-            let status = ClusterView::for_restricted(context, catalogue, node, &volumes).await;
+            let status =
+                ClusterView::for_restricted(&context.health, catalogue, node, &volumes).await;
             Ok(Reply::Status(Box::new(status)))
         }
         (Request::Volume { volume: name }, Permit::Holder(node, volume)) => {
-            let mut status = ClusterView::for_restricted(context, catalogue, node, &[volume]).await;
+            let mut status =
+                ClusterView::for_restricted(&context.health, catalogue, node, &[volume]).await;
             let volume = status.volumes.pop().ok_or_else(|| errors::no_volume(&name))?;
             Ok(Reply::Volume(Box::new(volume)))
         }
@@ -115,7 +85,8 @@ pub(crate) async fn answer(
                 Expect { if_id: Some(id), if_attachment: Some(attachment), ..Expect::default() };
             let what = format!("record the journal replay of volume {name}");
             let event = event(format!("node {}", node.name), what);
-            let change = async { settings::change(context, name, &expect, &patch).await.map(drop) };
+            let change =
+                async { settings::change(&context.cluster, name, &expect, &patch).await.map(drop) };
             audited(context, event, change).await
         }
         (Request::Open { volume: name, .. }, Permit::Holder(_, volume)) => {

@@ -1,9 +1,7 @@
-//! Writes a [copy of the catalogue](crate::storage::catalogue_backups) after each change, and each day.
+//! Writes a [copy of the catalogue](holdfast_local::catalogue_backups) after each change, and each day.
 
-use crate::{
-    cluster::runner::{Controller, Next, Schedule},
-    storage::catalogue_backups::{erase::KeyEraser, now_text, store_backup},
-};
+use holdfast_cluster::runner::{Controller, Next, Schedule};
+use holdfast_local::catalogue_backups::{erase::KeyEraser, now_text, store_backup};
 use holdfast_meta::{Catalogue, MetaGroup};
 use std::{
     path::PathBuf,

@@ -5,19 +5,17 @@
 //! locked, it writes nothing and reports a fault instead. A full file system is a fault too.
 
 use super::disk_monitor::CHECK_INTERVAL;
-use crate::{
-    cluster::{
-        Cluster,
-        runner::{Controller, Next, Schedule},
-    },
+use holdfast_cluster::{
+    Cluster,
+    runner::{Controller, Next, Schedule},
     security::Security,
-    storage::{
-        added_disks::AddedDisks,
-        data_dir::{MARKER, marker_text, restore_file},
-        known_disks::KnownDisks,
-    },
 };
 use holdfast_io::FileIdentity;
+use holdfast_local::{
+    added_disks::AddedDisks,
+    data_dir::{MARKER, marker_text, restore_file},
+    known_disks::KnownDisks,
+};
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 use std::{

@@ -1,14 +1,12 @@
 //! Uses the dependencies that an idle node would not, so that a hung one becomes a condition
 //! before it is needed (ADR 0108).
 
-use crate::{
-    cluster::runner::{Controller, Next, Schedule},
-    storage::disks,
-};
+use holdfast_cluster::runner::{Controller, Next, Schedule};
 use holdfast_io::{
     net::names,
     waits::{Dependency, Wait},
 };
+use holdfast_local::disks;
 use std::{path::PathBuf, time::Duration};
 use tokio::task::spawn_blocking;
 

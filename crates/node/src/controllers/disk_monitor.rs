@@ -5,22 +5,20 @@
 
 mod plan;
 
-use crate::{
-    DiskConfig, NodeError, StoreConfig,
-    cluster::{
-        Cluster, Scope,
-        runner::{Controller, Jobs, Next, Retry, Schedule},
-    },
-    storage::{
-        disks::{
-            DiskInventory, DiskSize, UnopenedDisk, add_to_shards, await_answer,
-            drive_without_first_part, log_disk, prepare_known,
-        },
-        known_disks::KnownDisks,
-    },
+use holdfast_cluster::{
+    Cluster, Scope,
+    runner::{Controller, Jobs, Next, Retry, Schedule},
 };
 use holdfast_engine::runtime::DiskChangeError;
 use holdfast_io::{BackingFault, BackingFile, Disk};
+use holdfast_local::{
+    DiskConfig, NodeError, StoreConfig,
+    disks::{
+        DiskInventory, DiskSize, UnopenedDisk, add_to_shards, await_answer,
+        drive_without_first_part, log_disk, prepare_known,
+    },
+    known_disks::KnownDisks,
+};
 use holdfast_replica::{Drive, disk_ids_at, inspect::InspectError, inventory::left_on};
 use holdfast_types::DriveId;
 use plan::Response;

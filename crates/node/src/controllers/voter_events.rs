@@ -1,6 +1,6 @@
 //! Records an event when the voters of the metadata group change.
 
-use crate::cluster::{
+use holdfast_cluster::{
     Cluster, name_of,
     runner::{Controller, Next, Schedule},
 };

@@ -1,10 +1,9 @@
 //! Answers queries about this node's state and the contents of its replicas.
 
-use crate::{
-    api,
-    cluster::Cluster,
-    context::NodeContext,
-    frontends::{clients::HostConnections, unavailability},
+use crate::context::NodeContext;
+use holdfast_api::types::{AddDisk, ErrorBody, ReplicaState, VolumeState};
+use holdfast_cluster::{
+    Cluster,
     peer::{
         ClientReport, DiskReport, EngineReport, IoCounters, MemberReport, NodeReport, Obstacle,
         OrphanReplica, PeerQuery, PeerResponse, RebuildReport, RecoveryReport, ReplicaReport,
@@ -12,13 +11,15 @@ use crate::{
     },
     security::{self, volume_keys},
 };
-use holdfast_api::types::{AddDisk, ErrorBody, ReplicaState, VolumeState};
-use holdfast_engine::runtime::{
-    DiskStatus, MemberState, ReplicaError, ShardGone, ShardStatus, StateName, VolumeStatus,
+use holdfast_engine::{
+    runtime::{
+        DiskStatus, MemberState, ReplicaError, ShardGone, ShardStatus, StateName, VolumeStatus,
+    },
+    scrub::DIGEST_SLOTS,
 };
-use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_reconcile::label_report;
 use holdfast_replica::{ReadError, SlotDigest, VolumeReport};
+use holdfast_serving::{clients::HostConnections, unavailability};
 use holdfast_types::{DiskId, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo, StripeId, VolumeId};
 use std::collections::BTreeMap;
 
@@ -90,7 +91,7 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
         PeerQuery::ReadView { view, read } => Ok(context.backups.read_view(view, read).await?),
         PeerQuery::RefreshReservations { volume } => {
             let refreshed =
-                crate::frontends::reservations::catch_up(&context.cluster, volume, 0).await;
+                holdfast_serving::reservations::catch_up(&context.cluster, volume, 0).await;
             Ok(refreshed.map_or_else(
                 |_| PeerResponse::Failed("its catalogue cannot catch up".to_owned()),
                 |()| PeerResponse::Done,
@@ -111,7 +112,7 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
             Ok(PeerResponse::Transfers(context.backups.answer(query).await?))
         }
         PeerQuery::Diagnostics(query) => Ok(PeerResponse::Diagnostics(
-            context.diagnostics.answer(&context.cluster, query).await?,
+            context.health.diagnostics.answer(&context.cluster, query).await?,
         )),
         PeerQuery::Usage { volume } => Ok(PeerResponse::Usage(usage(context, volume))),
         PeerQuery::Events { since_ms } => {
@@ -143,11 +144,11 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
         }
         PeerQuery::AddDisk { path, capacity_bytes, overwrite, take_over } => {
             let add = AddDisk { node: None, path, capacity_bytes, overwrite, take_over };
-            let added = api::disks::add_for_peer(context, add).await;
+            let added = crate::api::disks::add_for_peer(context, add).await;
             added.map(PeerResponse::DiskAdded).map_err(AnswerError::Disk)
         }
         PeerQuery::RemoveDisk { disk } => {
-            let removed = api::disks::remove_for_peer(context, disk).await;
+            let removed = crate::api::disks::remove_for_peer(context, disk).await;
             removed.map(|()| PeerResponse::Done).map_err(AnswerError::Disk)
         }
         PeerQuery::Scrub { volume, begin } => {
@@ -227,7 +228,7 @@ pub(super) async fn report(
         }
     };
     let shard =
-        crate::frontends::shard_exports::with_connections(&context.cluster.shard, shard).await?;
+        holdfast_serving::shard_exports::with_connections(&context.cluster.shard, shard).await?;
     let disks = shard.disks.iter().map(|disk| local_disk(context, disk)).collect();
     let replicas = shard.disks.iter().flat_map(local_replicas).collect();
     let engines = shard.volumes.iter().map(|volume| local_engine(context, volume)).collect();

@@ -1,11 +1,11 @@
 //! Answers claims of reserved space on this node's drives (ADR 0111).
 
-use crate::{
-    cluster::Cluster,
+use holdfast_cluster::{
+    Cluster,
     peer::{ClaimState, ReservedQuery, SpaceClaim, SpaceResponse},
-    storage::space::file_system_free_bytes,
 };
 use holdfast_engine::runtime::ShardGone;
+use holdfast_local::space::file_system_free_bytes;
 
 pub(super) async fn answer(
     cluster: &Cluster,

@@ -1,23 +1,23 @@
 //! Serves one connection of a restricted node (ADR 0115).
 
 use super::NodePeerHandler;
-use crate::{
-    api,
-    cluster::{Cluster, restricted_processes::Verdict},
-    frontends::admission::RestrictedClient,
-    peer::{
-        restricted::{PROBE_BYTES, Process, ProcessId, Reply, Request, Standing},
-        splice,
-    },
-    security::restricted::{Basis, Permit, authorize},
-};
 use holdfast_api::{
     AuditEvent,
     types::{ErrorBody, ErrorCode, Reason},
 };
+use holdfast_cluster::{
+    Cluster,
+    peer::{
+        restricted::{PROBE_BYTES, Process, ProcessId, Reply, Request, Standing},
+        splice,
+    },
+    restricted_processes::Verdict,
+    security::restricted::{Basis, Permit, authorize},
+};
 use holdfast_io::net::{ShutdownHandle, Stream};
 use holdfast_link::gate::admission::{self, AdmissionRequest};
 use holdfast_meta::Node;
+use holdfast_serving::admission::RestrictedClient;
 use holdfast_trust::Fingerprint;
 use holdfast_types::NodeId;
 use std::{io, net::SocketAddr, time::Duration};
@@ -106,7 +106,7 @@ pub(super) async fn serve(
             return send(&mut stream, &Reply::Refused(error)).await;
         }
         let reply =
-            api::restricted::answer(context, &catalogue, (key, from), request, permit).await;
+            crate::api::restricted::answer(context, &catalogue, (key, from), request, permit).await;
         let reply = reply.unwrap_or_else(Reply::Refused);
         send(&mut stream, &reply).await?;
         match (reply, permit) {
@@ -134,7 +134,7 @@ fn admit(
     from: SocketAddr,
     connection: &mut Option<ShutdownHandle>,
 ) -> Result<(), ErrorBody> {
-    let leads = || api::restricted::leader(cluster) == Some(cluster.me.id);
+    let leads = || crate::api::restricted::leader(cluster) == Some(cluster.me.id);
     let (node, process, is_final) = match (request, permit) {
         (Request::Report { process, .. }, Permit::Member(node))
             if process.standing == Standing::Duplicate || leads() =>
@@ -197,7 +197,7 @@ async fn echo(
         if context.cluster.restricted_processes.admit(node, sender, &mut unlisted)
             == Verdict::Served
         {
-            context.diagnostics.restricted_users.record_probe(&context.cluster, node);
+            context.health.diagnostics.restricted_users.record_probe(&context.cluster, node);
         }
     }
 }

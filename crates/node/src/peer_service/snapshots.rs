@@ -1,8 +1,8 @@
 //! Answers queries about snapshots from this node's engines and replicas.
 
 use super::reports::{AnswerError, disk_of, slot_checksums};
-use crate::{
-    cluster::Cluster,
+use holdfast_cluster::{
+    Cluster,
     peer::{SnapshotQuery, SnapshotResponse, SpaceQuery, SpaceResponse},
 };
 use holdfast_engine::scrub::DIGEST_SLOTS;

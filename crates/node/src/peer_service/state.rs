@@ -1,12 +1,10 @@
 //! Gathers this node's state (ADR 0127).
 
 use super::reports;
-use crate::{
-    context::NodeContext,
-    peer::{Fault, FaultKind, NodeState, PortalAddresses, StateRequest, Topic},
-    storage::space,
-};
+use crate::context::NodeContext;
+use holdfast_cluster::peer::{Fault, FaultKind, NodeState, PortalAddresses, StateRequest, Topic};
 use holdfast_engine::runtime::ShardGone;
+use holdfast_local::space;
 use std::time::Duration;
 use tokio::{sync::watch, time::sleep};
 
@@ -23,7 +21,7 @@ pub(super) async fn gather(
     context: &NodeContext,
     request: &StateRequest,
 ) -> Result<NodeState, ShardGone> {
-    let (cluster, diagnostics) = (&context.cluster, &context.diagnostics);
+    let (cluster, diagnostics) = (&context.cluster, &context.health.diagnostics);
     let asks = |topic| request.topics.contains(&topic);
     let (shard, stripes) = (&cluster.shard, || request.stripes.clone());
     // A node without a report counts as down, so the report has no timeout of its own.

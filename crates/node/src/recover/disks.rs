@@ -1,9 +1,9 @@
 //! Reads the replica labels on a stopped node's disks.
 
 use super::{CatalogueSource, SearchPaths};
-use crate::{
+use holdfast_local::{
     DataDir,
-    storage::known_disks::{self, KnownDisks},
+    known_disks::{self, KnownDisks},
 };
 use holdfast_meta::{
     Catalogue, CatalogueExport, LabelReport, ReplicaLabel, StripeRef,

@@ -2,27 +2,23 @@
 
 use super::tasks::Tasks;
 use crate::{
-    Config, DataDir,
-    cluster::{ClockReader, PathReports, ProgressRecords, handovers::HandoverTracker},
     context::NodeContext,
     controllers::{
-        attachments::{AttachmentHandles, AttachmentSupervisor},
-        backups,
-        catalogue_backups::CatalogueBackups,
-        data_dir_monitor::DataDirMonitor,
-        dependency_probes::DependencyProbe,
-        disk_monitor::DiskMonitor,
-        earlier_minimum::EarlierMinimum,
-        reconcile::Reconciler,
-        repair::RepairController,
-        scrub::Scrubber,
-        snapshots, trash,
-        voter_events::VoterEvents,
+        catalogue_backups::CatalogueBackups, data_dir_monitor::DataDirMonitor,
+        dependency_probes::DependencyProbe, disk_monitor::DiskMonitor, voter_events::VoterEvents,
     },
-    security::expiry,
-    storage::catalogue_backups,
+};
+use holdfast_cluster::{
+    ClockReader, PathReports, ProgressRecords, handovers::HandoverTracker, security::expiry,
 };
 use holdfast_io::waits::Dependency;
+use holdfast_local::{Config, DataDir, catalogue_backups};
+use holdfast_protect::{backups, snapshots};
+use holdfast_serving::attachments::{AttachmentHandles, AttachmentSupervisor};
+use holdfast_volumes::{
+    earlier_minimum::EarlierMinimum, reconcile::Reconciler, repair::RepairController,
+    scrub::Scrubber, trash,
+};
 use tokio::sync::watch;
 
 /// `registered` turns true when the catalogue knows this node and its disks.
@@ -70,7 +66,7 @@ pub(super) fn spawn(
     tasks.run(ProgressRecords(cluster()));
     tasks.run(EarlierMinimum(cluster()));
     tasks.run(snapshots::abandon::Abandoner::new(cluster()));
-    tasks.run(node.diagnostics.usage.clone().reader(node.cluster.shard.clone()));
+    tasks.run(node.health.diagnostics.usage.clone().reader(node.cluster.shard.clone()));
     tasks.run(backups::witness::WitnessReports(transfers()));
     tasks.run(backups::checks::SuspectChecks::new(transfers()));
     // The remaining controllers are for storage nodes: they do the leader's work, or save state for
@@ -78,14 +74,14 @@ pub(super) fn spawn(
     if config.is_compute {
         return;
     }
-    tasks.run(node.diagnostics.paces.clone().reader(cluster()));
-    tasks.run(RepairController::new(cluster(), node.rules));
+    tasks.run(node.health.diagnostics.paces.clone().reader(cluster()));
+    tasks.run(RepairController::new(cluster(), node.cluster.rules));
     tasks.run(VoterEvents::new(cluster()));
     tasks.run(expiry::ExpiryWarnings::new(cluster()));
     tasks.run(snapshots::leader::Scheduler::new(cluster()));
     tasks.run(snapshots::leftovers::Sweeper::new(cluster()));
     tasks.run(trash::expiry::Expiry::new(cluster()));
-    tasks.spawn(trash::space::run(cluster(), node.rules.fill_limits));
+    tasks.spawn(trash::space::run(cluster(), node.cluster.rules.fill_limits));
     tasks.run(backups::checks::DailyChecks::new(transfers()));
     tasks.run(backups::collector::Collector::new(transfers()));
     tasks.run(backups::detached::FinalStates::new(transfers()));

@@ -1,36 +1,9 @@
 //! Starts, runs and shuts down a node.
 
 use crate::{
-    Config, DataDir, NodeError, Ready,
     api::ApiService,
-    cluster::{
-        Cluster, Stage, StartLog,
-        events::{self, EventLog},
-        runner,
-    },
     context::{NodeContext, NodeHandles},
-    controllers::{
-        backups::Backups,
-        handover, repair, reserved_space,
-        scrub::{self, ScrubSchedule},
-        set_proposals::{self, PROPOSALS_MAX},
-    },
-    diagnostics::Diagnostics,
-    frontends::{
-        acceptor::{Acceptor, ClientProtocol},
-        admission::AdmissionControl,
-        attach_failures::AttachFailures,
-        client_limits::ClientLimits,
-        clients::ClientRegistry,
-        connection_limiter::ConnectionLimiter,
-        exports::ExportList,
-        nvme_controllers,
-        partition_check::SectorSizeMismatches,
-        portals::Portals,
-    },
-    peer::{NodeIdentity, PeerHandler, PeerListener, PeerPool, until_stopped},
     peer_service::NodePeerHandler,
-    security::{self, Security, enrol, exposure::Exposure},
     startup::{
         listeners::Listeners,
         new_drives, preflight,
@@ -38,15 +11,43 @@ use crate::{
         shards::{self, ShardSettings},
         tasks::Tasks,
     },
-    storage::{
-        added_disks::{self, AddedDisks},
-        disks::{self, DiskInventory},
-        known_disks::{self, KnownDisks},
-    },
+};
+use holdfast_cluster::{
+    Cluster, Ready, Stage, StartLog,
+    events::{self, EventLog},
+    peer::{NodeIdentity, PeerHandler, PeerListener, PeerPool, until_stopped},
+    runner,
+    security::{self, Security, enrol, exposure::Exposure},
 };
 use holdfast_engine::runtime::SetProposal;
+use holdfast_health::{HealthContext, diagnostics::Diagnostics};
 use holdfast_io::net::Address;
+use holdfast_local::{
+    Config, DataDir, NodeError,
+    added_disks::{self, AddedDisks},
+    disks::{self, DiskInventory},
+    known_disks::{self, KnownDisks},
+    listen::host_name,
+};
 use holdfast_meta::{BootstrapMode, BoxFuture, MetaConfig, MetaError, NodeSpec, ReplicaLabel};
+use holdfast_protect::backups::Backups;
+use holdfast_serving::{
+    acceptor::{Acceptor, ClientProtocol},
+    admission::AdmissionControl,
+    attach_failures::AttachFailures,
+    client_limits::ClientLimits,
+    clients::ClientRegistry,
+    connection_limiter::ConnectionLimiter,
+    exports::ExportList,
+    handover, nvme_controllers,
+    partition_check::SectorSizeMismatches,
+    portals::Portals,
+};
+use holdfast_volumes::{
+    reserved_space,
+    scrub::{self, ScrubSchedule},
+    set_proposals::{self, PROPOSALS_MAX},
+};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, watch};
 
@@ -152,7 +153,7 @@ impl RunningNode {
     async fn open(config: &Config) -> Result<Self, NodeError> {
         let mut data = DataDir::open_or_create(&config.data_dir)?;
         if config.security.join_token.is_none()
-            && crate::storage::data_dir::has_joined_as_restricted(&config.data_dir)
+            && holdfast_local::data_dir::has_joined_as_restricted(&config.data_dir)
         {
             let cause = "the data directory belongs to a restricted node; pass --role restricted, \
                 or a join token to change its role, or use a new data directory";
@@ -243,8 +244,7 @@ impl RunningNode {
         }
         quick_start::check(&meta.catalogue().borrow(), config.volume.as_ref())?;
 
-        let cluster =
-            Cluster::new(me, meta, shard, links.clone(), events, config.security.nbd_plain);
+        let cluster = Cluster::new(me, meta, shard, links.clone(), events, config);
         cluster.check_disks_at_start(&status).await.map_err(|_| NodeError::shard_gone())?;
         let Listeners { nbd, api, peer, iscsi, nvme } = listeners;
         let exposure =
@@ -252,16 +252,27 @@ impl RunningNode {
         let security =
             Arc::new(Security::new(cluster.clone(), gate, &config.security, &data, exposure));
         let connections = ConnectionLimiter::new(capacity);
+        let backups = Backups::new(cluster.clone(), security.clone());
+        let portals = Arc::new(Portals::new(advertised.iscsi, advertised.nvme));
         let context = NodeContext::new(NodeHandles {
-            backups: Backups::new(cluster.clone(), security.clone()),
+            health: Arc::new(HealthContext {
+                cluster: cluster.clone(),
+                security: security.clone(),
+                backups: backups.clone(),
+                disks: inventory.clone(),
+                portals: portals.clone(),
+                diagnostics: Diagnostics::new(inventory.clone(), connections.clone(), config),
+                metrics: Default::default(),
+                shared: Default::default(),
+            }),
+            backups,
             cluster,
             security,
             exports: ExportList::default(),
-            portals: Arc::new(Portals::new(advertised.iscsi, advertised.nvme)),
+            portals,
             clients: ClientRegistry::default(),
             sector_mismatches: SectorSizeMismatches::default(),
             attachments: AttachFailures::default(),
-            diagnostics: Diagnostics::new(inventory.clone(), connections.clone(), config),
             disks: inventory,
             data_dir: config.data_dir.clone(),
             data_dir_fault: Arc::default(),
@@ -269,8 +280,6 @@ impl RunningNode {
             added_disks: added,
             known_disks: opened,
             scrubs: ScrubSchedule::load(data.join(scrub::FILE)).map_err(cannot)?,
-
-            rules: repair::rules(config),
             placement: config.placement.clone(),
         });
         let (stopping, stopped) = watch::channel(false);
@@ -302,7 +311,8 @@ impl RunningNode {
         context.cluster.set_local_handler(&peer_handler);
         security::start(&context.security, config).await?;
         let mut tasks = Tasks::default();
-        let enforce = crate::peer::enforce_level(identity.clone(), context.cluster.meta.clone());
+        let enforce =
+            holdfast_cluster::peer::enforce_level(identity.clone(), context.cluster.meta.clone());
         let layouts =
             shards::allow_layouts(context.cluster.meta.clone(), context.cluster.shard.clone());
         tasks.spawn_until(&stopped, enforce);
@@ -327,7 +337,7 @@ impl RunningNode {
             let peers =
                 PeerListener::new(links.clone(), shard, peer_handler.clone(), stopped.clone());
             tasks.spawn(async move { peers.accept(listener).await });
-            let probe = crate::peer::probe_paths(links, context.cluster.meta.clone());
+            let probe = holdfast_cluster::peer::probe_paths(links, context.cluster.meta.clone());
             tasks.spawn_until(&stopped, probe);
         }
         let seeds = watch::Sender::new(config.seeds.clone());
@@ -338,8 +348,8 @@ impl RunningNode {
             registered.subscribe(),
             seeds.clone(),
         ));
-        let metrics = service.clone();
-        tasks.spawn_until(&stopped, async move { metrics.run_surveys().await });
+        let health = context.health.clone();
+        tasks.spawn_until(&stopped, async move { health.run_surveys().await });
         for listener in api {
             let (service, until) = (service.clone(), until_stopped(stopped.clone()));
             tasks.spawn(async move {
@@ -500,12 +510,4 @@ impl RunningNode {
         }
         tracing::info!("stopped");
     }
-}
-
-pub(crate) fn host_name() -> Result<String, NodeError> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
-    name.map(|name| name.trim().to_owned()).map_err(|source| NodeError::System {
-        what: "cannot read the host's name; name the node with --name",
-        source,
-    })
 }

@@ -1,10 +1,11 @@
 //! Binds a node's listeners, and determines the addresses that it advertises.
 
-use crate::{Config, DataDir, NodeError, frontends::portals::LocalPortal};
-use holdfast_io::{
-    group_id,
-    net::{Address, Listener},
+use holdfast_io::net::{Address, Listener};
+use holdfast_local::{
+    Config, DataDir, NodeError,
+    listen::{listen, open_to_group},
 };
+use holdfast_serving::portals::LocalPortal;
 use std::net::SocketAddr;
 
 /// Every listener of a node, bound before anything is written.
@@ -108,24 +109,6 @@ async fn listen_if_set(
         }
         Err(source) => Err(NodeError::Listen { source, option }),
     }
-}
-
-pub(crate) async fn listen(address: &Address, option: &'static str) -> Result<Listener, NodeError> {
-    Listener::bind(address).await.map_err(|source| NodeError::Listen { source, option })
-}
-
-/// Lets the members of a group use unix sockets.
-pub(crate) fn open_to_group(group: &str, sockets: &[&Listener]) -> Result<(), NodeError> {
-    let Some(id) = group_id(group).map_err(|source| NodeError::Groups { source })? else {
-        return Err(NodeError::NoGroup { group: group.to_owned() });
-    };
-    sockets.iter().try_for_each(|socket| {
-        socket.open_to_group(id).map_err(|source| NodeError::SocketGroup {
-            socket: socket.local_addr().to_string(),
-            group: group.to_owned(),
-            source,
-        })
-    })
 }
 
 fn tcp(listeners: &[Listener]) -> Option<SocketAddr> {

@@ -1,8 +1,9 @@
 //! Opens the metadata group, after replacing its store if that is damaged (ADR 0108).
 
-use crate::{DataDir, cluster::events::EventLog, storage::catalogue_backups};
 use holdfast_api::{server::refuse_for, types::ErrorBody};
+use holdfast_cluster::events::EventLog;
 use holdfast_io::net::Listener;
+use holdfast_local::{DataDir, catalogue_backups};
 use holdfast_meta::{
     CatalogueExport, MetaConfig, MetaError, MetaGroup, RefetchError, Transport, refetch_store,
 };

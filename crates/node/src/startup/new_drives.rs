@@ -1,12 +1,12 @@
 //! Formats the new drives that may be divided, once the node knows its cluster's feature level.
 
-use crate::{
-    NodeError,
-    cluster::PROPOSE_MAX,
-    context::NodeContext,
-    storage::disks::{self, CandidateDisk},
-};
+use crate::context::NodeContext;
+use holdfast_cluster::PROPOSE_MAX;
 use holdfast_engine::runtime::DiskChangeError;
+use holdfast_local::{
+    NodeError,
+    disks::{self, CandidateDisk},
+};
 use holdfast_meta::FeatureLevel;
 use std::io;
 use tokio::task::spawn_blocking;

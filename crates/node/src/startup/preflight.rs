@@ -1,12 +1,10 @@
 //! Checks settings against the machine, without opening the data directory or the disks.
 
-use super::listeners::{advertised_peer, listen, open_to_group};
-use crate::{
-    Config, NodeError,
-    frontends::{iscsi_sessions, nvme_controllers},
-    storage::disks::log_disk,
-};
+use super::listeners::advertised_peer;
 use holdfast_io::{BackendChoice, net::Address, open_disk};
+use holdfast_local::listen::{listen, open_to_group};
+use holdfast_local::{Config, NodeError, disks::log_disk};
+use holdfast_serving::{iscsi_sessions, nvme_controllers};
 
 /// Checks that a node could start with these settings, while its predecessor still has the data
 /// directory. The predecessor must listen on other TCP addresses, as it does in another pod.

@@ -1,15 +1,11 @@
 //! The volume that a quick start on one node creates, attaches and waits for.
 
-use crate::{
-    NodeError, ReadyVolume, VolumeConfig, api,
-    cluster::Cluster,
-    context::NodeContext,
-    frontends::{nvme_paths, portals},
-    storage::disk_format,
-    uri,
-};
+use crate::context::NodeContext;
 use holdfast_api::types::{AttachVolume, CreateVolume, ErrorBody, ErrorCode, Expect};
+use holdfast_cluster::{Cluster, ReadyVolume, uri};
+use holdfast_local::{NodeError, VolumeConfig, disk_format};
 use holdfast_meta::{Catalogue, MetaError};
+use holdfast_serving::{nvme_paths, portals};
 use std::{path::PathBuf, time::Duration};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -50,7 +46,9 @@ pub(crate) async fn start(
             logical_block_bytes: wanted.logical_block_bytes,
             ..CreateVolume::default()
         };
-        api::volumes::create(context, create).await.map_err(failed)?;
+        holdfast_volumes::creation::create(&context.cluster, &context.security, create)
+            .await
+            .map_err(failed)?;
     }
     let Some(volume) = context.cluster.catalogue().by_name(&wanted.name).cloned() else {
         let error = ErrorBody::new(ErrorCode::Conflict, "it was deleted meanwhile", "");
@@ -58,8 +56,13 @@ pub(crate) async fn start(
     };
     if volume.attached.is_none() {
         let attach = AttachVolume { node: None, read_only: false };
-        let proposed =
-            api::attach::propose(&context.cluster, &volume, &Expect::default(), &attach).await;
+        let proposed = holdfast_volumes::attach::propose(
+            &context.cluster,
+            &volume,
+            &Expect::default(),
+            &attach,
+        )
+        .await;
         proposed.map_err(failed)?;
     }
     while context.exports.geometry(volume.id).is_none() {

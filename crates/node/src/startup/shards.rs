@@ -1,14 +1,14 @@
 //! Decides how many shards a node runs and which disks each gets, and starts them (ADR 0060).
 
-use crate::{
-    Config, NodeError, SHARDS_MAX,
-    frontends::client_limits,
-    storage::disks::{self, CandidateDisk, DiskInventory},
-    storage::memory::{MemoryBudget, arena_bytes},
-};
 use holdfast_engine::runtime::{SetProposal, ShardHandle, ShardParts, SpawnError};
 use holdfast_io::BufPool;
+use holdfast_local::{
+    Config, NodeError, SHARDS_MAX,
+    disks::{self, CandidateDisk, DiskInventory},
+    memory::{MemoryBudget, arena_bytes},
+};
 use holdfast_meta::{FeatureLevel, MetaGroup};
+use holdfast_serving::client_limits;
 use holdfast_types::{DiskId, NodeId};
 use std::{num::NonZeroUsize, sync::mpsc, thread::available_parallelism};
 

@@ -1,10 +1,10 @@
 //! The long-running tasks of a node.
 
-use crate::{
-    NodeError,
-    cluster::runner::{self, Controller},
+use holdfast_cluster::{
     peer::until_stopped,
+    runner::{self, Controller},
 };
+use holdfast_local::NodeError;
 use holdfast_meta::BoxFuture;
 use tokio::{sync::watch, task::JoinSet};
 

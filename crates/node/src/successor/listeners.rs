@@ -4,12 +4,14 @@
 //! client but not its protocol, so a client counts for every listener that it would plausibly use.
 
 use super::TakeoverError;
-use crate::{Config, frontends::clients::ClientHost, uri};
 use holdfast_api::{
     client::Client,
     types::{NodeStatus, Status, VolumeStatus},
 };
+use holdfast_cluster::uri;
 use holdfast_io::net::Address;
+use holdfast_local::Config;
+use holdfast_serving::clients::ClientHost;
 use std::net::{IpAddr, SocketAddr};
 
 /// A listener that the successor would not have.

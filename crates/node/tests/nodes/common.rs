@@ -2,10 +2,11 @@
 
 use holdfast_api::{client::Client, types::CreateVolume};
 use holdfast_io::BackendChoice;
-use holdfast_node::{
-    Config, IscsiConfig, NodeError, NvmeConfig, PlacementConfig, Ready, StoreConfig, TimingConfig,
+use holdfast_local::{
+    Config, IscsiConfig, NodeError, NvmeConfig, PlacementConfig, StoreConfig, TimingConfig,
     VolumeConfig, WalLayout,
 };
+use holdfast_node::Ready;
 use holdfast_testkit::{Wait, nbd};
 use std::{
     net::Ipv4Addr,

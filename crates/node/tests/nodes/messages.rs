@@ -22,13 +22,13 @@ const MESSAGES: [&str; 8] =
 /// The files that may read a text, each with the number of places.
 const ALLOWED: &[(&str, usize)] = &[
     // These translate what a node of an earlier release has sent.
-    ("node/src/peer/released.rs", 1),
+    ("cluster/src/peer/released.rs", 1),
     ("csi/src/controller/create.rs", 1),
     // These parse a file.
-    ("node/src/storage/data_dir.rs", 1),
+    ("local/src/data_dir.rs", 1),
     ("cli/src/doctor/device.rs", 1),
     // These only lay out, add or omit a line of output.
-    ("node/src/storage/disks.rs", 1),
+    ("local/src/disks.rs", 1),
     ("cli/src/doctor.rs", 1),
     ("cli/src/commands/backup/restore.rs", 1),
     // These are tests.

@@ -8,7 +8,7 @@ use holdfast_api::{
         Verdict, VolumeFilter, VolumePhase, VolumeState,
     },
 };
-use holdfast_node::NodeError;
+use holdfast_local::NodeError;
 
 fn refused<T: std::fmt::Debug>(result: Result<T, ClientError>) -> (ErrorCode, String) {
     match result {
@@ -138,7 +138,8 @@ async fn a_disk_of_another_directory_is_refused() {
     let disk = dir.path().join("disk");
     let on_disk = |name: &str| {
         let mut config = with_volume(config(&dir.path().join(name)), 1 << 20);
-        config.disks = vec![holdfast_node::DiskConfig { path: disk.clone(), capacity_bytes: None }];
+        config.disks =
+            vec![holdfast_local::DiskConfig { path: disk.clone(), capacity_bytes: None }];
         config
     };
     let first = Running::up(on_disk("one")).await;

@@ -7,7 +7,7 @@ use holdfast_api::types::{
 };
 use holdfast_testkit::nbd::{Mode, READ, header};
 
-pub(crate) async fn formed(configs: Vec<holdfast_node::Config>) -> Vec<Running> {
+pub(crate) async fn formed(configs: Vec<holdfast_local::Config>) -> Vec<Running> {
     let mut nodes: Vec<Running> = configs.into_iter().map(Running::start).collect();
     for node in nodes.iter_mut() {
         node.ready().await;

@@ -5,20 +5,20 @@ use super::{
     plan::{self, Addition, Host, Standing, Takeover},
     remove::ask_owner,
 };
-use crate::{
-    DiskConfig, NodeError, StoreConfig,
-    api::errors,
-    cluster::{Cluster, PROPOSE_MAX, SummedStatus, name_of},
-    context::NodeContext,
-    controllers::registration::disk_claim,
-    peer::{PeerQuery, PeerResponse, QueryError},
-    storage::disks,
-};
+use crate::context::NodeContext;
 use holdfast_api::types::{AddDisk, ErrorBody, ErrorCode};
+use holdfast_cluster::{
+    Cluster, PROPOSE_MAX, SummedStatus,
+    api::errors,
+    name_of,
+    peer::{PeerQuery, PeerResponse, QueryError},
+};
 use holdfast_engine::runtime::DiskChangeError;
+use holdfast_local::{DiskConfig, NodeError, StoreConfig, disks};
 use holdfast_meta::{Catalogue, Command, DiskSpec, FeatureLevel, ProposeError, Rejected};
 use holdfast_replica::DiskStoreError;
 use holdfast_types::{DriveId, NodeId};
+use holdfast_volumes::registration::disk_claim;
 use std::{path::Path, time::Duration};
 use tokio::time::timeout;
 
@@ -28,7 +28,7 @@ const REGISTER_MAX: Duration = Duration::from_secs(10);
 const ADD_MAX: Duration = Duration::from_secs(60);
 
 /// Adds a disk to this node or to the node that the request names.
-pub(in crate::api) async fn add(context: &NodeContext, add: AddDisk) -> Result<DriveId, ErrorBody> {
+pub(crate) async fn add(context: &NodeContext, add: AddDisk) -> Result<DriveId, ErrorBody> {
     match errors::node(&context.cluster, add.node.as_deref())? {
         node if node == context.cluster.me.id => add_here(context, add, false).await,
         node => forward(&context.cluster, node, add).await,

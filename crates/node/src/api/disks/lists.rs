@@ -1,7 +1,8 @@
 //! Keeps the lists of disks that this node opens at its next start.
 
-use crate::{NodeError, context::NodeContext};
+use crate::context::NodeContext;
 use holdfast_api::types::{ErrorBody, ErrorCode};
+use holdfast_local::NodeError;
 use std::path::PathBuf;
 
 /// Refuses a change of this node's disks that its next start would not know of.

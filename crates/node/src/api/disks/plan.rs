@@ -1,10 +1,11 @@
 //! Decides how a disk is added, taken over or removed. This module performs no I/O.
 
 use super::refusal::Refusal;
-use crate::{DiskConfig, NodeError, cluster::name_in};
 use holdfast_api::types::AddDisk;
+use holdfast_cluster::name_in;
 use holdfast_engine::runtime::DiskStatus;
 use holdfast_io::signature::{BadFingerprint, Fingerprint};
+use holdfast_local::{DiskConfig, NodeError};
 use holdfast_meta::{Catalogue, DiskClaim, DiskSpec, Drive, LifecyclePhase};
 use holdfast_types::NodeId;
 
@@ -154,7 +155,7 @@ pub(super) fn check_closable(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::fixtures::{VOLUME, after, copy, node};
+    use holdfast_fixtures::{VOLUME, after, copy, node};
     use holdfast_replica::{DiskSpace, RecoveryReport, VolumeReport};
     use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, VolumeId};
     use holdfast_wire::Credits;

@@ -4,13 +4,11 @@ use super::{
     lists,
     plan::{self, Owner, Removal},
 };
-use crate::{
-    api::errors,
-    cluster::{Cluster, PROPOSE_MAX, hung::hung_drives, name_of},
-    context::NodeContext,
-    peer::PeerQuery,
-};
+use crate::context::NodeContext;
 use holdfast_api::types::{ErrorBody, ErrorCode};
+use holdfast_cluster::{
+    Cluster, PROPOSE_MAX, api::errors, hung::hung_drives, name_of, peer::PeerQuery,
+};
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{Command, Drive};
 use holdfast_types::DriveId;
@@ -19,7 +17,7 @@ use std::time::Duration;
 /// Longest wait for another node to remove its disk: one proposal and a checkpoint.
 const REMOVE_MAX: Duration = Duration::from_secs(20);
 
-pub(in crate::api) async fn remove(context: &NodeContext, text: &str) -> Result<(), ErrorBody> {
+pub(crate) async fn remove(context: &NodeContext, text: &str) -> Result<(), ErrorBody> {
     let cluster = &context.cluster;
     errors::catch_up(cluster).await?;
     let disk = errors::disk(cluster, text)?;

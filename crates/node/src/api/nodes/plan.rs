@@ -1,7 +1,8 @@
 //! Decides how a node leaves the cluster, or yields its name. This module performs no I/O.
 
-use crate::api::{errors, restricted::DOWN_AFTER_MS};
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
+use holdfast_cluster::api::errors;
+use holdfast_cluster::restricted_processes::DOWN_AFTER_MS;
 use holdfast_meta::{Catalogue, Command};
 use holdfast_trust::Right;
 use holdfast_types::NodeId;
@@ -21,7 +22,7 @@ pub(super) enum Step {
 }
 
 #[derive(Debug, PartialEq)]
-pub(in crate::api) enum Refusal {
+pub(crate) enum Refusal {
     /// A restricted node cannot join under this name.
     NameInUse(String, NameHolder),
     NoNode(String),
@@ -29,7 +30,7 @@ pub(in crate::api) enum Refusal {
 }
 
 impl Refusal {
-    pub(in crate::api) fn into_error(self) -> ErrorBody {
+    pub(crate) fn into_error(self) -> ErrorBody {
         let conflict =
             |message: String, remedy: &str| ErrorBody::new(ErrorCode::Conflict, message, remedy);
         let or_rename = |first: &str| format!("{first}, or give this machine its own name");
@@ -116,7 +117,7 @@ pub(super) fn forget(node: NodeId, name: &str, is_running: bool) -> Result<Comma
 
 /// The node that has the name under which a restricted node wants to join.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in crate::api) enum NameHolder {
+pub(crate) enum NameHolder {
     Storage,
     /// A compute node can be asked, so its conversion need not wait for a silence.
     Compute {
@@ -127,7 +128,7 @@ pub(in crate::api) enum NameHolder {
     },
 }
 
-pub(in crate::api) fn check_vacant(name: &str, holder: NameHolder) -> Result<(), Refusal> {
+pub(crate) fn check_vacant(name: &str, holder: NameHolder) -> Result<(), Refusal> {
     match holder {
         NameHolder::Compute { answers: false }
         | NameHolder::Restricted { silent_ms: Some(DOWN_AFTER_MS..) } => Ok(()),
@@ -138,7 +139,7 @@ pub(in crate::api) fn check_vacant(name: &str, holder: NameHolder) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::fixtures::{VOLUME, after, node};
+    use holdfast_fixtures::{VOLUME, after, node};
     use holdfast_meta::SecurityChange;
     use holdfast_trust::{Authority, Fingerprint, Grant, TrustStoreChange};
 

@@ -1,6 +1,6 @@
 //! Decides how the node responds to what a disk's check has found. This module performs no I/O.
 
-use crate::peer::NodeReport;
+use holdfast_cluster::peer::NodeReport;
 use holdfast_meta::{Catalogue, ReplicaMember};
 use holdfast_types::{DriveId, NodeId};
 use std::collections::BTreeMap;
@@ -70,7 +70,7 @@ pub(super) fn is_resized(before_bytes: u64, now_bytes: u64, is_device: bool) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controllers::reconcile::tests::{copy, one_volume};
+    use holdfast_fixtures::{copy, one_volume};
 
     #[test]
     fn a_disk_serves_on_unless_it_has_lost_data_or_is_dispensable() {

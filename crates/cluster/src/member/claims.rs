@@ -1,0 +1,285 @@
+//! Claims space on the drives of a reserved volume before a change that needs it (ADR 0111).
+
+use super::{Cluster, REPORT_MAX, Scope, name_of};
+use crate::peer::{
+    ClaimState, PeerQuery, PeerResponse, ReservedQuery, Room, SpaceClaim, SpaceQuery, SpaceResponse,
+};
+use holdfast_meta::{
+    Catalogue, Command, FeatureLevel, Rejected, Volume,
+    placement::{margin_bytes, reservable_share},
+    repair_controller::trash::held_by_trash,
+};
+use holdfast_replica::ClaimPurpose;
+use holdfast_types::{DiskId, DriveId, NodeId, VolumeId, size};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+/// How long a drive may be short before that counts. It applies its log and ends deletions meanwhile.
+const SHORT_MAX: Duration = Duration::from_secs(3);
+/// How long a claim waits for a busy node, or for an allocation, which then continues by itself.
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// How long it waits for the trash to give way, which takes a commit and a checkpoint.
+const TRASH_WAIT_MAX: Duration = Duration::from_secs(20);
+/// No drive can meet a claim of this size, so it only answers with what it has.
+const PROBE_BYTES: u64 = 1 << 56;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The claims that one change has made. They end by themselves when it takes effect.
+#[derive(Default)]
+pub struct Claims(Vec<(NodeId, SpaceClaim)>);
+
+struct Shortage {
+    drive: DriveId,
+    needed_bytes: u64,
+    missing_bytes: u64,
+}
+
+impl Claims {
+    fn of(volume: &Volume, purpose: ClaimPurpose) -> Self {
+        let mut drives = BTreeMap::new();
+        for stripe in volume.stripes() {
+            for copy in stripe.set.all() {
+                let (drive, parts) = (copy.disk.drive(), BTreeMap::new());
+                let (_, claim) = drives
+                    .entry(drive)
+                    .or_insert((copy.node, SpaceClaim { drive, purpose, parts }));
+                claim.parts.entry(copy.disk).or_default().push((stripe.id, stripe.full_bytes()));
+            }
+        }
+        Self(drives.into_values().collect())
+    }
+
+    /// One claim for each drive that covers the snapshots of `volumes`, and that is too large to be made.
+    fn probes(
+        catalogue: &Catalogue,
+        volumes: &[Volume],
+        is_asked: impl Fn(DriveId) -> bool,
+    ) -> Self {
+        let nobody = VolumeId::from_u128(0).first_stripe();
+        let stripes_on = |part: DiskId| {
+            let reserved = catalogue.reserved_on(part);
+            let taken =
+                reserved.filter(|it| volumes.iter().any(|volume| volume.id == it.volume.id));
+            (
+                part,
+                taken.map(|it| (it.id, it.full_bytes())).chain([(nobody, PROBE_BYTES)]).collect(),
+            )
+        };
+        let probes = catalogue.drives().filter(|it| is_asked(it.id)).map(|it| {
+            let (purpose, parts) =
+                (ClaimPurpose::Snapshot, it.id.parts().map(stripes_on).collect());
+            (it.node, SpaceClaim { drive: it.id, purpose, parts })
+        });
+        Self(probes.collect())
+    }
+
+    async fn send(
+        &self,
+        cluster: &Cluster,
+        query: fn(SpaceClaim) -> ReservedQuery,
+    ) -> BTreeMap<DriveId, ClaimState> {
+        let mut asked = JoinSet::new();
+        for (node, claim) in self.0.clone() {
+            let (cluster, drive) = (cluster.clone(), claim.drive);
+            let query = PeerQuery::SharedSpace(SpaceQuery::Reserved(query(claim)));
+            asked.spawn(async move {
+                match cluster.query(node, query, REPORT_MAX).await {
+                    Ok(PeerResponse::SharedSpace(SpaceResponse::Claim(state))) => (drive, state),
+                    _ => (drive, ClaimState::Unknown),
+                }
+            });
+        }
+        asked.join_all().await.into_iter().collect()
+    }
+
+    /// Returns the space at once, because the change has failed.
+    pub async fn release(self, cluster: &Cluster) {
+        self.send(cluster, ReservedQuery::Release).await;
+    }
+}
+
+impl Cluster {
+    /// Claims the space that volume `id` will have reserved after `command`.
+    pub async fn claim_for(&self, id: VolumeId, command: &Command) -> Result<Claims, Rejected> {
+        self.claim_sparing(id, command, BTreeSet::new()).await
+    }
+
+    /// Like [`Self::claim_for`], with further volumes in the trash that must keep their last copy.
+    pub async fn claim_sparing(
+        &self,
+        id: VolumeId,
+        command: &Command,
+        spared: BTreeSet<VolumeId>,
+    ) -> Result<Claims, Rejected> {
+        let before = self.catalogue();
+        let mut after = (*before).clone();
+        after.apply(command)?;
+        let reserved = |it: &Volume| it.has_reserved_space().then_some(it.size_bytes);
+        let known = before.volume(id).and_then(reserved);
+        match after.volume(id) {
+            Some(volume) if reserved(volume) > known => {
+                let mut volume = volume.clone();
+                volume.backups.spared.extend(spared);
+                self.claim(&volume, ClaimPurpose::Size).await.map_err(Rejected::NoPlacement)
+            }
+            _ => Ok(Claims::default()),
+        }
+    }
+
+    /// Claims space if `volume` is reserved. A majority of each stripe's voters must confirm it, and
+    /// no drive may be short. The error is a message with the numbers.
+    pub async fn claim(&self, volume: &Volume, purpose: ClaimPurpose) -> Result<Claims, String> {
+        if !volume.has_reserved_space() {
+            return Ok(Claims::default());
+        }
+        let claims = Claims::of(volume, purpose);
+        if let Err(message) = Box::pin(self.await_claims(volume, &claims)).await {
+            claims.release(self).await;
+            return Err(message);
+        }
+        Ok(claims)
+    }
+
+    /// What each drive that `is_asked` could still reserve after snapshots of `volumes`. It claims nothing.
+    /// Each drive also begins to apply its log, so a later answer may be higher.
+    pub async fn reservable(
+        &self,
+        volumes: &[Volume],
+        is_asked: impl Fn(DriveId) -> bool,
+    ) -> BTreeMap<DriveId, i128> {
+        let probes = Claims::probes(&self.catalogue(), volumes, is_asked);
+        balances(&self.catalogue(), &probes.send(self, ReservedQuery::Claim).await)
+    }
+
+    /// Like [`Self::reservable`], for callers that poll all drives. It leaves their logs alone.
+    pub async fn reservable_now(&self) -> BTreeMap<DriveId, i128> {
+        if self.meta.feature_level() < FeatureLevel::V9 {
+            return BTreeMap::new();
+        }
+        let probes = Claims::probes(&self.catalogue(), &[], |_| true);
+        balances(&self.catalogue(), &probes.send(self, ReservedQuery::Assess).await)
+    }
+
+    async fn await_claims(&self, volume: &Volume, claims: &Claims) -> Result<(), String> {
+        let (began, mut short_since, mut awaits_trash) = (Instant::now(), None, false);
+        loop {
+            let states = claims.send(self, ReservedQuery::Claim).await;
+            let short = shortages(&states);
+            if short.is_empty() {
+                short_since = None;
+                let is_late = began.elapsed() >= ANSWER_MAX;
+                let is_growing = states.values().any(|it| *it == ClaimState::Growing);
+                if is_confirmed(volume, &states) && (is_late || !is_growing) {
+                    return Ok(());
+                } else if is_late {
+                    return Err(format!(
+                        "too few disks of volume {} are available to reserve its space",
+                        volume.name
+                    ));
+                }
+            } else if short_since.get_or_insert_with(Instant::now).elapsed() >= SHORT_MAX {
+                if self.may_displace(volume)
+                    && is_confirmed(volume, &states)
+                    && self.trash_covers(&short, &volume.backups.spared).await
+                {
+                    awaits_trash = true;
+                    for it in &short {
+                        let room = Room::Reservation(it.missing_bytes);
+                        self.request_room(it.drive.first_part(), room, &volume.name).await;
+                    }
+                }
+                if !awaits_trash || began.elapsed() >= TRASH_WAIT_MAX {
+                    return Err(self.describe_shortage(volume, &short[0]));
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether the trash may give way to a claim of `volume`. One that is being undeleted displaces
+    /// nothing. Neither does one that must spare more than the catalogue tells the drives' nodes.
+    fn may_displace(&self, volume: &Volume) -> bool {
+        let catalogue = self.catalogue();
+        let stored = catalogue.volume(volume.id);
+        stored.is_none_or(|it| !it.is_retained())
+            && volume
+                .backups
+                .spared
+                .iter()
+                .all(|id| stored.is_some_and(|it| it.backups.spared.contains(id)))
+    }
+
+    /// Whether purges would end every shortage, so that no volume is purged in vain.
+    async fn trash_covers(&self, short: &[Shortage], spared: &BTreeSet<VolumeId>) -> bool {
+        let catalogue = self.catalogue();
+        let nodes = short.iter().filter_map(|it| Some(catalogue.drive(it.drive)?.node));
+        let spaces = self.disk_space(&Scope::everything(BTreeSet::from_iter(nodes))).await;
+        let held = spaces.into_iter().flat_map(|it| it.replicas).collect();
+        let trash = held_by_trash(
+            &catalogue,
+            &held,
+            |drive| short.iter().any(|it| it.drive == drive),
+            spared,
+        );
+        short
+            .iter()
+            .all(|it| reservable_share(*trash.get(&it.drive).unwrap_or(&0)) >= it.missing_bytes)
+    }
+
+    fn describe_shortage(&self, volume: &Volume, shortage: &Shortage) -> String {
+        let Shortage { drive, needed_bytes, missing_bytes } = *shortage;
+        let catalogue = self.catalogue();
+        let disk =
+            catalogue.drive(drive).map(|it| format!("{} of {}", it.path, name_of(self, it.node)));
+        let alternative = match self.volume(volume.id).is_some_and(|it| it.has_reserved_space()) {
+            true => ", or turn its reservation off",
+            false => "",
+        };
+        format!(
+            "the reservation of volume {} would need {} more on disk {}, but only {} is free and \
+             unreserved; add disks, or delete volumes or snapshots{alternative}",
+            volume.name,
+            size::show(if needed_bytes == 0 { missing_bytes } else { needed_bytes }),
+            disk.unwrap_or_else(|| drive.to_string()),
+            size::show(needed_bytes.saturating_sub(missing_bytes))
+        )
+    }
+}
+
+/// What the drives have left, according to their answers to [`Claims::probes`].
+fn balances(
+    catalogue: &Catalogue,
+    states: &BTreeMap<DriveId, ClaimState>,
+) -> BTreeMap<DriveId, i128> {
+    let probed = |part| {
+        let reserved = catalogue.reserved_on(part).map(|it| it.full_bytes()).sum();
+        i128::from(PROBE_BYTES + margin_bytes(PROBE_BYTES) - margin_bytes(reserved))
+    };
+    let left =
+        |it: Shortage| it.drive.parts().map(probed).sum::<i128>() - i128::from(it.missing_bytes);
+    shortages(states).into_iter().map(|it| (it.drive, left(it))).collect()
+}
+
+fn shortages(states: &BTreeMap<DriveId, ClaimState>) -> Vec<Shortage> {
+    let short = states.iter().filter_map(|(&drive, state)| match *state {
+        ClaimState::Short { needed_bytes, missing_bytes } => {
+            Some(Shortage { drive, needed_bytes, missing_bytes })
+        }
+        _ => None,
+    });
+    short.collect()
+}
+
+/// Whether a majority of each stripe's voters has answered.
+fn is_confirmed(volume: &Volume, states: &BTreeMap<DriveId, ClaimState>) -> bool {
+    volume.stripes.iter().map(|it| &it.set.members).all(|voters| {
+        let known = voters.iter().filter(|it| states[&it.disk.drive()] != ClaimState::Unknown);
+        2 * known.count() > voters.len()
+    })
+}

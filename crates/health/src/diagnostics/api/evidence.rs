@@ -1,0 +1,183 @@
+//! Adds a probe of the nodes to the evidence of a view, for `holdfast explain`.
+
+use super::activity::ClusterLoad;
+use crate::{
+    context::HealthContext,
+    diagnostics::{
+        PROBE_WINDOW,
+        diagnosis::{Evidence, Neighbour, RebuildEvidence},
+    },
+    view::{ClusterView, rebuild_progress, stale_reason},
+};
+use futures_util::future::join_all;
+use holdfast_api::types::ActivitySort;
+use holdfast_cluster::{
+    Cluster, SILENT_MS,
+    peer::{DiagnosticsQuery, DiagnosticsResponse, LoadSample, QueryError},
+    security::volume_keys,
+};
+use holdfast_meta::{Catalogue, Volume};
+use holdfast_types::{NodeId, VolumeId};
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::timeout;
+
+/// The timeout for a probe or a key check. It is generous, because a CPU-starved node answers late
+/// and its answer matters most to the diagnosis.
+const PROBE_MAX: Duration = PROBE_WINDOW.saturating_add(Duration::from_secs(3));
+/// A diagnosis of the whole cluster traces this many top volumes from each of two rankings.
+const TRACED_PER_RANKING: usize = 8;
+/// For a volume, further nodes are probed for comparison until there are this many.
+const COMPARED_NODES: usize = 5;
+/// Each node pings this many others, so that a probe's cost grows linearly with the cluster.
+const PINGED_NODES: usize = 8;
+
+pub(super) async fn of_volume(context: &HealthContext, volume: &Volume) -> Evidence {
+    let mut evidence = ClusterView::around(context, volume).await.evidence;
+    // A volume that is being deleted has nothing to measure.
+    if evidence.volumes.is_empty() {
+        return evidence;
+    }
+    evidence.volumes.iter_mut().for_each(|stripe| stripe.is_shown = true);
+    let involved =
+        evidence.volumes.iter().flat_map(|stripe| stripe.nodes()).chain([context.cluster.me.id]);
+    let mut nodes: BTreeSet<NodeId> = involved.collect();
+    for node in evidence.nodes.keys().filter(|node| evidence.is_up(**node)) {
+        if nodes.len() < COMPARED_NODES {
+            nodes.insert(*node);
+        }
+    }
+    let (nodes, traced) = (Vec::from_iter(nodes), [volume.id]);
+    let needs_key = volume.attached.is_none() || evidence.volumes[0].not_serving.is_some();
+    let key_nodes = match volume.attached {
+        _ if !needs_key || volume.wrapped_key.is_none() => Vec::new(),
+        Some(attached) if evidence.is_up(attached.node) => vec![attached.node],
+        _ => nodes.clone(),
+    };
+    let key_nodes: Vec<_> = key_nodes.into_iter().filter(|node| evidence.is_up(*node)).collect();
+    let keys =
+        join_all(key_nodes.into_iter().map(|node| key_error(&context.cluster, node, volume.id)));
+    let measured = measure(&context.cluster, &mut evidence, nodes, &traced);
+    let (mut keys, ()) = tokio::join!(keys, measured);
+    if volume.attached.is_none() && !keys.is_empty() && keys.iter().all(|it| it.1.is_some()) {
+        // The key may be on other nodes only, such as idle compute nodes.
+        let catalogue = context.cluster.catalogue();
+        let others = catalogue.all_nodes().filter(|it| !it.is_restricted()).map(|it| it.id);
+        let others: Vec<_> = others.filter(|node| keys.iter().all(|it| it.0 != *node)).collect();
+        let asked = others.into_iter().map(|node| key_error(&context.cluster, node, volume.id));
+        keys.extend(join_all(asked).await.into_iter().filter(|it| it.1.is_none()));
+    }
+    evidence.volumes[0].keys = keys;
+    evidence
+}
+
+pub(super) async fn of_cluster(context: &HealthContext, load: &ClusterLoad) -> Evidence {
+    let rankings = [ActivitySort::Latency, ActivitySort::Iops].map(|sort| load.ranked(sort));
+    let traced: BTreeSet<_> =
+        rankings.into_iter().flat_map(|it| it.into_iter().take(TRACED_PER_RANKING)).collect();
+    let traced = Vec::from_iter(traced);
+    let mut evidence = ClusterView::of_health(context, &traced).await.evidence;
+    let nodes = evidence.nodes.keys().copied().collect();
+    measure(&context.cluster, &mut evidence, nodes, &traced).await;
+    evidence
+}
+
+/// Why `node` cannot obtain the volume's key, if it cannot.
+async fn key_error(cluster: &Cluster, node: NodeId, id: VolumeId) -> (NodeId, Option<String>) {
+    let error = match timeout(PROBE_MAX, volume_keys::can_serve(cluster, node, id)).await {
+        Ok(result) => result.err().map(|error| error.cause.to_string()),
+        Err(_) => Some(format!("the key source did not answer within {PROBE_MAX:?}")),
+    };
+    (node, error)
+}
+
+/// Probes `nodes` and takes their load samples. Nodes that have long been silent are only pinged by
+/// the others, which tells a node that is down from one that is cut off from this one.
+async fn measure(
+    cluster: &Cluster,
+    evidence: &mut Evidence,
+    nodes: Vec<NodeId>,
+    traced: &[VolumeId],
+) {
+    let (mut probed, mut probes, mut caches) = (Vec::new(), Vec::new(), Vec::new());
+    for (at, node) in nodes.iter().enumerate() {
+        let Some(state) = evidence.nodes.get(node) else { continue };
+        if state.down.is_some() && state.silent_ms.is_some_and(|ms| ms >= SILENT_MS) {
+            continue;
+        }
+        let others = nodes[at + 1..].iter().chain(&nodes[..at]);
+        let peers = others.take(PINGED_NODES).copied().collect();
+        let query = DiagnosticsQuery::Probe { volumes: traced.to_vec(), peers };
+        probed.push(*node);
+        probes.push(super::ask(cluster, *node, query, PROBE_MAX));
+        caches.push(super::ask(cluster, *node, DiagnosticsQuery::MapCaches, PROBE_MAX));
+    }
+    let ask =
+        |node: &NodeId| super::ask(cluster, *node, DiagnosticsQuery::ShortOfMemory, PROBE_MAX);
+    let memory: Vec<_> = probed.iter().map(ask).collect();
+    let (probes, caches, memory, loads) = tokio::join!(
+        join_all(probes),
+        join_all(caches),
+        join_all(memory),
+        super::loads(cluster, probed.clone())
+    );
+    for (((node, probe), caches), memory) in probed.iter().zip(probes).zip(caches).zip(memory) {
+        let Some(node) = evidence.nodes.get_mut(node) else { continue };
+        if let Ok(DiagnosticsResponse::ShortOfMemory(disks)) = memory {
+            node.short_of_memory = disks;
+        }
+        if let Ok(DiagnosticsResponse::MapCaches(caches)) = caches {
+            node.map_caches = caches;
+        }
+        match probe {
+            Ok(DiagnosticsResponse::Probe(report)) => {
+                (node.probe, node.down) = (Some(report), None)
+            }
+            Ok(_) => node.not_probed = Some(QueryError::Unexpected.to_string()),
+            Err(error) => node.not_probed = Some(error.to_string()),
+        }
+    }
+    // An election that has ended during the probe was not a loss of the quorum.
+    let stale = stale_reason(&cluster.meta.status()).map(|it| cluster.with_start_obstacle(it));
+    evidence.stale = evidence.stale.take().and(stale);
+    let catalogue = cluster.catalogue();
+    for (node, sample) in loads {
+        if let Ok(sample) = sample {
+            add_load(evidence, &catalogue, node, &sample);
+        }
+    }
+}
+
+fn add_load(evidence: &mut Evidence, catalogue: &Catalogue, node: NodeId, sample: &LoadSample) {
+    let name = |id| catalogue.volume(id).map(Volume::shown_name);
+    let rate = |count: u64| count.saturating_mul(1_000_000) / sample.interval_us.max(1);
+    evidence.rebuilds.extend(sample.rebuilds.iter().filter_map(|rebuild| {
+        Some(RebuildEvidence {
+            volume: rebuild.volume,
+            node,
+            source: rebuild.source,
+            progress: rebuild_progress::to_api(rebuild.progress)?,
+        })
+    }));
+    // The stripes of a volume that share a shard are one neighbour.
+    let mut loads = std::collections::BTreeMap::<_, (u64, u64)>::new();
+    for stripe in &sample.volumes {
+        let (requests, bytes) = loads.entry((stripe.volume.volume(), stripe.shard)).or_default();
+        *requests = requests.saturating_add(stripe.io.requests());
+        *bytes = bytes.saturating_add(stripe.io.bytes());
+    }
+    evidence.neighbours.extend(loads.into_iter().filter_map(
+        |((volume, shard), (requests, bytes))| {
+            let record = catalogue.volume(volume)?;
+            Some(Neighbour {
+                shown_id: record.shown_id(),
+                attachment: record.current_attachment(),
+                volume,
+                name: name(volume)?,
+                engine: node,
+                shard,
+                iops: rate(requests),
+                bytes_per_s: rate(bytes),
+            })
+        },
+    ));
+}

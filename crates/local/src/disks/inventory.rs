@@ -1,0 +1,229 @@
+//! The control plane's record of the node's disks. The parts of a drive share one entry.
+
+use super::prepare::PreparedDrive;
+use crate::config::DiskConfig;
+use holdfast_types::{DiskId, DriveId};
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// The control plane's state for each disk, which complements the shards' status. Cloned handles
+/// share the same state.
+#[derive(Clone, Default)]
+pub struct DiskInventory {
+    disks: Arc<Mutex<BTreeMap<DriveId, InventoryEntry>>>,
+    unopened: Arc<Mutex<Vec<UnopenedDisk>>>,
+    /// The number of disks that the node started with.
+    expected: usize,
+}
+
+/// A disk that could not be opened at the start.
+#[derive(Clone)]
+pub struct UnopenedDisk {
+    pub config: DiskConfig,
+    pub cause: String,
+}
+
+/// An open disk.
+struct InventoryEntry {
+    /// Holds the lock of the directory or device.
+    drive: Arc<PreparedDrive>,
+    open_parts: usize,
+    /// Why the next start could not open the disk, although it may still serve.
+    fault: Option<String>,
+    capacity_bytes: u64,
+    open_took: Duration,
+    /// Why the cluster rejected the disk, if it did.
+    unregistered: Option<String>,
+    /// Whether the disk is being removed, in which case it must not be registered again.
+    leaving: bool,
+    /// When the monitor began the read that it is waiting for.
+    check_began: Option<Instant>,
+}
+
+impl DiskInventory {
+    /// Creates the inventory of a node that starts with `expected` disks.
+    pub fn expecting(expected: usize) -> Self {
+        Self { expected, ..Self::default() }
+    }
+
+    /// Returns a disk's data capacity in bytes, and the time that it took to open.
+    pub fn capacity_and_open_time(&self, disk: DriveId) -> Option<(u64, Duration)> {
+        self.disks.lock().get(&disk).map(|held| (held.capacity_bytes, held.open_took))
+    }
+
+    /// Sets or clears the reason why the cluster rejected a disk, and returns whether it changed.
+    pub fn set_unregistered(&self, disk: DriveId, why: Option<String>) -> bool {
+        match self.disks.lock().get_mut(&disk) {
+            Some(held) if held.unregistered != why => {
+                held.unregistered = why;
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Why the cluster rejected a disk, if it did.
+    pub fn unregistered(&self, disk: DriveId) -> Option<String> {
+        self.disks.lock().get(&disk).and_then(|held| held.unregistered.clone())
+    }
+
+    /// Marks or unmarks a disk as being removed.
+    pub fn set_leaving(&self, disk: DriveId, leaving: bool) {
+        if let Some(held) = self.disks.lock().get_mut(&disk) {
+            held.leaving = leaving;
+        }
+    }
+
+    /// Whether a disk is being removed or is already closed. A caller with a slightly stale status
+    /// may ask about a closed disk.
+    pub fn is_leaving(&self, disk: DriveId) -> bool {
+        self.disks.lock().get(&disk).is_none_or(|held| held.leaving)
+    }
+
+    /// Forgets a closed disk, and releases its directory lock.
+    pub fn remove(&self, disk: DriveId) {
+        self.disks.lock().remove(&disk);
+    }
+
+    /// Why the next start could not open a disk that is open now.
+    pub fn fault(&self, disk: DriveId) -> Option<String> {
+        self.disks.lock().get(&disk).and_then(|held| held.fault.clone())
+    }
+
+    pub fn set_fault(&self, disk: DriveId, fault: Option<String>) {
+        self.disks.lock().entry(disk).and_modify(|held| held.fault = fault);
+    }
+
+    pub fn set_check_began(&self, disk: DriveId, began: Option<Instant>) {
+        self.disks.lock().entry(disk).and_modify(|held| held.check_began = began);
+    }
+
+    /// Whether the monitor's read is overdue, which is the only sign that an idle disk hangs.
+    pub fn is_check_overdue(&self, disk: DriveId) -> bool {
+        const CHECK_MAX: Duration = Duration::from_secs(10);
+        let began = self.disks.lock().get(&disk).and_then(|held| held.check_began);
+        began.is_some_and(|began| began.elapsed() >= CHECK_MAX)
+    }
+
+    pub fn set_capacity(&self, disk: DriveId, bytes: u64) {
+        self.disks.lock().entry(disk).and_modify(|held| held.capacity_bytes = bytes);
+    }
+
+    pub fn open_disks(&self) -> Vec<(DriveId, DiskConfig)> {
+        self.disks
+            .lock()
+            .iter()
+            .map(|(disk, held)| (*disk, held.drive.disk.config.clone()))
+            .collect()
+    }
+
+    /// The disks that could not be opened at the start and have not come back.
+    pub fn unopened(&self) -> Vec<UnopenedDisk> {
+        self.unopened.lock().clone()
+    }
+
+    /// Records a disk that could not be opened at the start.
+    pub fn add_unopened(&self, config: DiskConfig, cause: String) {
+        self.forget_unopened(&config.path);
+        self.unopened.lock().push(UnopenedDisk { config, cause });
+    }
+
+    /// Stops waiting for the disk at `path`.
+    pub fn forget_unopened(&self, path: &Path) {
+        self.unopened.lock().retain(|disk| disk.config.path != path);
+    }
+
+    /// Why a disk that serves must not be relied on.
+    pub fn failure(&self, disk: DriveId) -> Option<String> {
+        let of_another_part = || {
+            let path = self.disks.lock().get(&disk)?.drive.disk.config.path.clone();
+            self.unopened.lock().iter().find(|it| it.config.path == path).map(|it| {
+                format!(
+                    "{}; keep the disk until the replicas on its other parts have moved",
+                    it.cause
+                )
+            })
+        };
+        self.fault(disk).or_else(|| self.unregistered(disk)).or_else(of_another_part)
+    }
+
+    /// Whether only some parts of the drive at `path` are open.
+    pub fn is_partly_open(&self, path: &Path) -> bool {
+        self.open_disks().iter().any(|(disk, it)| it.path == path && !self.has_all_parts(*disk))
+    }
+
+    pub fn has_all_parts(&self, disk: DriveId) -> bool {
+        self.disks.lock().get(&disk).is_some_and(|held| held.open_parts == disk.parts().len())
+    }
+
+    /// See [`holdfast_replica::Drive::set_underlying_bytes`].
+    pub fn set_underlying_bytes(&self, disk: DriveId, bytes: u64) {
+        self.disks
+            .lock()
+            .get(&disk)
+            .into_iter()
+            .for_each(|held| held.drive.parts.set_underlying_bytes(bytes));
+    }
+
+    /// The number of disks that the node has once `drive` is open.
+    pub(super) fn count_with(&self, drive: &Arc<PreparedDrive>) -> usize {
+        self.expected.max(
+            1 + self.disks.lock().values().filter(|held| !Arc::ptr_eq(&held.drive, drive)).count(),
+        )
+    }
+
+    /// Whether a disk with this id is open at another path than that of `drive`.
+    pub(super) fn has_original(&self, disk: DriveId, drive: &Arc<PreparedDrive>) -> bool {
+        self.disks.lock().get(&disk).is_some_and(|held| !Arc::ptr_eq(&held.drive, drive))
+    }
+
+    pub(super) fn add(
+        &self,
+        part: DiskId,
+        drive: &Arc<PreparedDrive>,
+        capacity_bytes: u64,
+        open_took: Duration,
+    ) {
+        let new = InventoryEntry {
+            drive: drive.clone(),
+            open_parts: 1,
+            fault: None,
+            capacity_bytes,
+            open_took,
+            unregistered: None,
+            leaving: false,
+            check_began: None,
+        };
+        let add_part = |held: &mut InventoryEntry| {
+            (held.open_parts, held.open_took) = (held.open_parts + 1, held.open_took.max(open_took))
+        };
+        self.disks.lock().entry(part.drive()).and_modify(add_part).or_insert(new);
+        if self.has_all_parts(part.drive()) {
+            self.forget_unopened(&drive.disk.config.path);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disks::prepare;
+
+    #[test]
+    fn a_closed_disk_is_not_registered_from_a_stale_status() {
+        let (inventory, disk, dir) =
+            (DiskInventory::default(), DriveId::from_u128(1), tempfile::tempdir().unwrap());
+        let prepared =
+            prepare(DiskConfig { path: dir.path().into(), capacity_bytes: None }).unwrap();
+        inventory.add(disk.first_part(), &prepared.find_parts().unwrap(), 0, Duration::ZERO);
+        assert!(!inventory.is_leaving(disk));
+        inventory.remove(disk);
+        inventory.set_leaving(disk, false);
+        assert!(inventory.is_leaving(disk));
+    }
+}

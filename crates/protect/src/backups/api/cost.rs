@@ -1,0 +1,209 @@
+//! What a restore costs the trash (ADR 0105).
+
+use super::{Opened, stored::Stored};
+use crate::backups::detached;
+use futures_util::future::join_all;
+use holdfast_api::types::{DisplacedVolume, ErrorBody, ErrorCode, Reason, RestoreVolume};
+use holdfast_backup::Point;
+use holdfast_cluster::{
+    Cluster, Scope,
+    peer::{PeerQuery, PeerResponse, SpaceQuery, SpaceResponse},
+};
+use holdfast_local::space::by_drive;
+use holdfast_meta::{Catalogue, StripeRef, Volume};
+use holdfast_replica::Deletion;
+use holdfast_types::{ReplicaId, VolumeId, advice};
+use holdfast_volumes::{
+    creation,
+    trash::forecast::{self, Displaced},
+};
+use std::{collections::BTreeSet, time::Duration};
+
+/// How long a disk may take to find a volume's changes. It first applies its log, for up to 4 s.
+const COMPARE_MAX: Duration = Duration::from_secs(8);
+
+/// The effect of one restore on the trash.
+#[derive(Default)]
+pub(super) struct Cost {
+    /// The volumes that may have to give way.
+    pub(super) displaced: Vec<DisplacedVolume>,
+    /// The volumes in the trash that the restore passes over, and that may have later changes.
+    newer: BTreeSet<VolumeId>,
+}
+
+impl Cost {
+    /// Plans the volume `new`, and fails if it could not be created. It changes nothing.
+    /// `is_reserved` says whether the restore will go on to reserve its space.
+    pub(super) async fn of(
+        opened: &Opened<'_>,
+        (stored, point): (&Stored, &Point),
+        (request, is_reserved): (&RestoreVolume, bool),
+        new: &creation::Request,
+    ) -> Result<Self, ErrorBody> {
+        let (context, cluster) = (opened.context, &opened.context.cluster);
+        let size_bytes = new.create.size_bytes;
+        let replicas =
+            match Box::pin(creation::rehearse(&context.cluster, &context.security, new)).await {
+                // A concurrent request has taken the name, which the creation examines.
+                Err(error) if error.reason == Reason::Exists => return Ok(Self::default()),
+                planned => planned.map(|it| [vec![it.volume.members], it.further].concat())?,
+            };
+        let catalogue = cluster.catalogue();
+        if catalogue.trash().next().is_none() {
+            return Ok(Self::default());
+        }
+        let related: Vec<_> =
+            catalogue.trash().filter(|it| is_passed_over(opened, stored, request, it)).collect();
+        let compared: Vec<_> =
+            related.iter().map(|it| has_later_changes(opened, stored, it)).collect();
+        let newer = related.iter().zip(join_all(compared).await).filter(|it| it.1);
+        let newer: BTreeSet<_> = newer.map(|(it, _)| it.id).collect();
+
+        let scope = Scope::everything(replicas.iter().flatten().map(|it| it.node));
+        let spaces = by_drive(cluster.disk_space(&scope).await);
+        let limits = context.cluster.rules.fill_limits;
+        let describe = |Displaced { volume, is_last_copy }| DisplacedVolume {
+            name: volume.name.to_string(),
+            id: volume.id.to_string(),
+            is_last_copy,
+            has_later_changes: newer.contains(&volume.id),
+        };
+        let silent = silent_voters(cluster, &related).await;
+        let (all, stripes) = (replicas.concat(), replicas.len().max(1) as u64);
+        let forecast = |bytes: u64| {
+            forecast::displaced(&catalogue, (&all, bytes / stripes), &spaces, limits, &silent)
+        };
+        let mut displaced = forecast(point.data_bytes());
+        if is_reserved {
+            // The volume returns thin if its reservation would cost the last copy of later changes.
+            let mut reserved = forecast(size_bytes);
+            reserved.retain(|it| !(it.is_last_copy && newer.contains(&it.volume.id)));
+            displaced.retain(|it| reserved.iter().all(|other| other.volume.id != it.volume.id));
+            displaced.extend(reserved);
+            displaced.sort_by_key(|it| it.volume.trash_entry().map(|entry| entry.number));
+        }
+        Ok(Self { displaced: displaced.into_iter().map(describe).collect(), newer })
+    }
+
+    /// Refuses a restore that would cost the last copy of later changes, unless the request accepts
+    /// that. The cost is only an estimate, so the restore must spare the returned volumes afterwards.
+    pub(super) fn accept(
+        &self,
+        catalogue: &Catalogue,
+        request: &RestoreVolume,
+    ) -> Result<BTreeSet<VolumeId>, ErrorBody> {
+        if request.accept_data_loss {
+            return Ok(BTreeSet::new());
+        }
+        let Some(lost) = self.displaced.iter().rfind(|it| it.is_last_copy && it.has_later_changes)
+        else {
+            return Ok(self.newer.clone());
+        };
+        let message = format!(
+            "the restore needs the space of the deleted volume {} ({}), whose last copy in the trash \
+             may have changes that no backup has",
+            lost.name, lost.id
+        );
+        let stay = catalogue
+            .trash()
+            .find(|it| it.id.to_string() == lost.id)
+            .and_then(Volume::stay_in_trash);
+        let remedy = format!(
+            "bring that volume back (`{}`), add space, or give its changes up with \
+             --accept-data-loss or `{}`",
+            advice::undelete(&lost.id),
+            advice::purge(&lost.id, &stay)
+        );
+        Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::WouldLoseData))
+    }
+}
+
+/// The voters of `volumes` that do not answer, or are not intact.
+async fn silent_voters(cluster: &Cluster, volumes: &[&Volume]) -> BTreeSet<ReplicaId> {
+    let stripes = || volumes.iter().flat_map(|it| it.stripes());
+    let asked: Vec<_> =
+        stripes().map(|it| cluster.replica_states(it.id, it.set.members.clone())).collect();
+    let states = join_all(asked).await.concat();
+    let voters = stripes().flat_map(|it| &it.get().set.members).map(|it| it.replica);
+    voters.filter(|id| !states.iter().any(|it| it.replica == *id && it.intact)).collect()
+}
+
+/// Whether the trash has a volume for whose sake [`Cost::accept`] may refuse the request.
+pub(super) fn may_be_refused(
+    opened: &Opened<'_>,
+    stored: &Stored,
+    request: &RestoreVolume,
+) -> bool {
+    let catalogue = opened.context.cluster.catalogue();
+    !request.accept_data_loss
+        && catalogue.trash().any(|it| is_passed_over(opened, stored, request, it))
+}
+
+fn is_passed_over(
+    opened: &Opened<'_>,
+    stored: &Stored,
+    request: &RestoreVolume,
+    volume: &Volume,
+) -> bool {
+    is_related(opened, stored, volume)
+        || request.name.as_deref() == Some(volume.name.as_str())
+        || request.keep_deleted.contains(&volume.id.to_string())
+}
+
+/// Whether a volume in the trash is the source of `stored`, or has its name.
+pub(super) fn is_related(opened: &Opened<'_>, stored: &Stored, volume: &Volume) -> bool {
+    volume.name.as_str() == stored.name() || volume.repository(&opened.name) == stored.timeline.id()
+}
+
+/// Whether a volume in the trash may have data that its target lacks. Any doubt counts as a change.
+async fn has_later_changes(opened: &Opened<'_>, stored: &Stored, volume: &Volume) -> bool {
+    let (cluster, id) = (&opened.context.cluster, volume.repository(&opened.name));
+    let other = match id == stored.timeline.id() {
+        true => None,
+        false => opened.find(&id.to_string(), |_| true).await.ok(),
+    };
+    let timeline = &other.as_ref().unwrap_or(stored).timeline;
+    let is_own = other.is_some() || id == stored.timeline.id();
+    if is_own && detached::is_shipped(volume, timeline) {
+        return false;
+    }
+    // The volume's own data is what it does not share with its newest snapshot.
+    let catalogue = cluster.catalogue();
+    let is_stored = |snapshot| {
+        is_own
+            && timeline
+                .root
+                .listed()
+                .iter()
+                .any(|it| it.snapshot == snapshot && !timeline.root.is_damaged(it))
+    };
+    let has_stored_base = match newest_snapshot(&catalogue, volume) {
+        Some(snapshot) => is_stored(snapshot),
+        None => volume.origin.is_none(),
+    };
+    let compared: Vec<_> = volume.stripes().map(|it| has_no_own_data(cluster, it)).collect();
+    !has_stored_base || join_all(compared).await.contains(&false)
+}
+
+fn newest_snapshot(catalogue: &Catalogue, volume: &Volume) -> Option<holdfast_types::SnapshotId> {
+    let all = catalogue.snapshots_of(volume.id).map(|it| (it.lsn().is_none(), it.lsn(), it.id));
+    all.max().map(|(.., id)| id)
+}
+
+/// Whether a majority of the voters has applied its whole log, and holds no data beyond its snapshots.
+async fn has_no_own_data(cluster: &Cluster, stripe: StripeRef<'_>) -> bool {
+    let states = cluster.replica_states(stripe.id, stripe.set.members.clone()).await;
+    let is_settled = |replica| {
+        states.iter().any(|it| it.replica == replica && it.intact && it.commit == it.last)
+    };
+    let ask = async |node, disk| {
+        let deletion = Deletion { heads: vec![stripe.id], ..Deletion::default() };
+        let query = PeerQuery::SharedSpace(SpaceQuery::Freed(disk, deletion));
+        let answer = tokio::time::timeout(COMPARE_MAX, cluster.query(node, query, COMPARE_MAX));
+        matches!(answer.await, Ok(Ok(PeerResponse::SharedSpace(SpaceResponse::Bytes(Some(0))))))
+    };
+    let settled = stripe.set.members.iter().filter(|it| is_settled(it.replica));
+    let asked: Vec<_> = settled.map(|it| ask(it.node, it.disk)).collect();
+    let answers = join_all(asked).await;
+    2 * answers.len() > stripe.set.members.len() && !answers.contains(&false)
+}

@@ -1,0 +1,121 @@
+//! Starts backups of volumes, a snapshot or a group.
+
+mod plan;
+
+use super::{Opened, failed, propose, stored};
+use crate::{
+    backups::start::{self, BackupRequest},
+    snapshots,
+};
+use holdfast_api::types::{BackupStatus, CreateBackup, ErrorBody, Expect};
+use holdfast_cluster::api::{errors, preconditions};
+use holdfast_local::clock::now_s;
+use holdfast_meta::{BackupChange, BackupKind, FeatureLevel, SnapshotName, Volume};
+use holdfast_types::VolumeId;
+
+pub async fn create(
+    opened: &Opened<'_>,
+    expect: &Expect,
+    create: CreateBackup,
+) -> Result<Vec<BackupStatus>, ErrorBody> {
+    let context = opened.context;
+    opened.writable()?;
+    // Another copy's backup of the same name must not pass for this one.
+    for volume in plan::sources(&context.cluster.catalogue(), &create)?.0 {
+        context.compare_lines(volume.id, &opened.name).await.map_err(failed)?;
+    }
+    let (mut volumes, snapshots) = plan::sources(&context.cluster.catalogue(), &create)?;
+    volumes.iter().try_for_each(|it| preconditions::check(&context.cluster, it, expect))?;
+    if create.fork {
+        for volume in &mut volumes {
+            fork(opened, volume).await?;
+        }
+    }
+    let given = create.name.as_deref().map(errors::parse::<SnapshotName>).transpose()?;
+    let name = match given.or_else(|| snapshots.first().and_then(|it| it.label.name.clone())) {
+        Some(name) => {
+            let found = existing(opened, &volumes, &name).await?;
+            if plan::is_repetition(&name, &snapshots, &found)? {
+                return Ok(found.into_iter().flatten().collect());
+            }
+            name
+        }
+        None => unused_name(opened, &volumes).await?,
+    };
+    let request = BackupRequest {
+        target: opened.name.clone(),
+        name,
+        kind: BackupKind::Manual,
+        full: create.full,
+    };
+    let started = if snapshots.is_empty() {
+        let ids = Vec::from_iter(volumes.iter().map(|it| it.id));
+        start::from_volumes(&context.cluster, &ids, &request).await
+    } else {
+        let ids = Vec::from_iter(snapshots.iter().map(|it| it.id));
+        start::from_snapshots(&context.cluster, &ids, &request).await
+    };
+    started.map_err(|error| snapshots::api::failed(&context.cluster, error))?;
+    Ok(existing(opened, &volumes, &request.name).await?.into_iter().flatten().collect())
+}
+
+/// The first second from now that names no backup, because each unnamed request must get its own.
+async fn unused_name(opened: &Opened<'_>, volumes: &[Volume]) -> Result<SnapshotName, ErrorBody> {
+    let mut at_s = now_s();
+    loop {
+        let name = plan::timed_name(at_s)?;
+        if existing(opened, volumes, &name).await?.iter().all(Option::is_none) {
+            return Ok(name);
+        }
+        at_s += 1;
+    }
+}
+
+/// Switches the volume to a new stored volume if its current stored volume has another owner.
+async fn fork(opened: &Opened<'_>, volume: &mut Volume) -> Result<(), ErrorBody> {
+    let (node, target) = (opened.context, &opened.name);
+    let root = opened.target.repository(volume.repository(target)).root().await.map_err(failed)?;
+    if root.check_owner(node.owner(volume.id)).is_ok() {
+        return Ok(());
+    }
+    errors::require_level(&node.cluster, FeatureLevel::V6).await?;
+    let repository = VolumeId::random();
+    let relink = BackupChange::Relink {
+        volume: volume.id,
+        target: target.clone(),
+        repository,
+        keep_s: None,
+    };
+    propose(node, relink).await?;
+    volume.backups.repositories.insert(target.clone(), repository);
+    node.cluster.events.record(format!(
+        "volume {}: its backups in {target} continue in the new stored volume {repository}",
+        volume.name
+    ));
+    Ok(())
+}
+
+/// The running or complete backup named `name` of each volume.
+async fn existing(
+    opened: &Opened<'_>,
+    volumes: &[Volume],
+    name: &SnapshotName,
+) -> Result<Vec<Option<BackupStatus>>, ErrorBody> {
+    let (catalogue, mut found) = (opened.context.cluster.catalogue(), Vec::new());
+    for volume in volumes {
+        let id = volume.repository(&opened.name);
+        let status = match stored::running(&catalogue, &opened.name, &id.to_string(), name.as_str())
+        {
+            Some(running) => Some(running.status),
+            None => {
+                let stored = opened.read(id).await.map_err(failed)?;
+                let root = &stored.timeline.root;
+                root.check_owner(opened.context.owner(volume.id)).map_err(failed)?;
+                root.backup(name.as_str())
+                    .map(|backup| stored::describe(&opened.name, &stored, backup))
+            }
+        };
+        found.push(status);
+    }
+    Ok(found)
+}

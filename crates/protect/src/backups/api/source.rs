@@ -1,0 +1,160 @@
+//! Chooses the stored volume and the state that a restore means.
+
+use super::{
+    Opened, failed, lines,
+    stored::{self, Stored},
+    transfers,
+};
+use holdfast_api::types::{ErrorBody, ErrorCode, Reason, RestoreVolume, StoredVolume};
+use holdfast_backup::{Point, Timeline, is_future};
+use holdfast_cluster::peer::{BackupQuery, TransferRole};
+use holdfast_local::clock::{format_time, now_ms};
+use holdfast_meta::Volume;
+use holdfast_volumes::creation;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long a restore waits for a running volume's log to reach the requested time.
+const FLUSH_MAX: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The most recent spans that an error lists.
+const SPANS_SHOWN: usize = 5;
+
+/// Returns the stored volume, and a warning if the choice is in doubt.
+pub(super) async fn choose(
+    opened: &Opened<'_>,
+    request: &RestoreVolume,
+) -> Result<(Stored, Option<String>), ErrorBody> {
+    let RestoreVolume { backup, at_ms, standby, .. } = request;
+    if backup.is_none() && !standby {
+        lines::separate(opened, &request.source).await?;
+        flush(opened, &request.source, at_ms.unwrap_or_else(now_ms)).await;
+    }
+    let has = |timeline: &Timeline| match (backup, at_ms) {
+        (Some(name), _) => timeline.root.backup(name).is_some(),
+        (_, Some(at_ms)) => effective_time(opened, timeline, *at_ms).is_some(),
+        _ => true,
+    };
+    let stored = opened.find(&request.source, has).await?;
+    opened.check_rename(&request.source, &stored, backup.as_deref(), *at_ms).await?;
+    let doubts = creation::both(lines::check(opened, &stored, request).await?, doubts(&stored));
+    if at_ms.is_some() {
+        check_cluster(opened, &stored, request).await?;
+    }
+    Ok((stored, doubts))
+}
+
+/// A warning, if the target may have a state or a namesake that could not be read.
+fn doubts(stored: &Stored) -> Option<String> {
+    let damage = stored
+        .timeline
+        .uncertainty()
+        .map(|it| format!("the target may have had a newer state: {it}"));
+    let unread = stored
+        .unread
+        .map(|id| format!("stored volume {id} cannot be read, and may have the same name"));
+    creation::both(damage, unread)
+}
+
+/// Refuses a point-in-time restore by name if several clusters had a volume of that name at that
+/// time. It might otherwise restore the copy from a disaster recovery test.
+async fn check_cluster(
+    opened: &Opened<'_>,
+    stored: &Stored,
+    request: &RestoreVolume,
+) -> Result<(), ErrorBody> {
+    let (catalogue, id) = (opened.context.cluster.catalogue(), stored.timeline.id());
+    let is_own = |it: &Volume| {
+        it.repository(&opened.name) == id
+            || it.stored_inflow().is_some_and(|it| it.repository == id)
+    };
+    if catalogue.find_volume(&request.source).is_some_and(is_own) {
+        return Ok(());
+    }
+    let namesakes = stored::list(opened, Some(request.source.clone())).await?;
+    let lines = StoredVolume::divergence(&namesakes, None, request.at_ms);
+    match StoredVolume::ambiguity(&namesakes, None, request.at_ms).or(lines) {
+        Some(message) => Err(ErrorBody::new(
+            ErrorCode::Conflict,
+            message,
+            "give one of these ids instead of the name",
+        )),
+        None => Ok(()),
+    }
+}
+
+/// If `source` is a protected volume of this cluster, asks its shipper to upload all writes up to
+/// `at_ms`. This is best effort.
+async fn flush(opened: &Opened<'_>, source: &str, at_ms: u64) {
+    let is_shipping =
+        |it: &Volume| it.backups.protection.as_ref().is_some_and(|it| it.target == opened.name);
+    let Some(volume) =
+        opened.context.cluster.catalogue().find_volume(source).cloned().filter(is_shipping)
+    else {
+        return;
+    };
+    let shipped = async {
+        let mut query = BackupQuery::Flush(volume.id);
+        while let Some(report) =
+            transfers::report(&opened.context.cluster, &volume, TransferRole::Shipper, query).await
+            && (report.until_ms < at_ms || is_future(report.until_ms, now_ms()))
+            && report.error.is_none()
+        {
+            sleep(POLL_INTERVAL).await;
+            query = BackupQuery::Flush(volume.id);
+        }
+        // Another copy of the cluster has interrupted the log, so the last writes need a new base.
+        let needs_base = |it: &Volume| {
+            !it.other_lines(&opened.name).is_empty()
+                && it.backups.protection.as_ref().is_some_and(|it| it.needs_base)
+        };
+        let mut catalogues = opened.context.cluster.meta.catalogue();
+        let _ = catalogues.wait_for(|it| !it.volume(volume.id).is_some_and(needs_base)).await;
+    };
+    let _ = timeout(FLUSH_MAX, shipped).await;
+}
+
+/// Maps `at_ms` to a restorable time with the same contents. If a volume of this cluster has had no
+/// engine since its log ended, any later time maps to the end of the log.
+fn effective_time(opened: &Opened<'_>, timeline: &Timeline, at_ms: u64) -> Option<u64> {
+    let owner = timeline.root.owner.filter(|owner| *owner == opened.context.owner(owner.volume));
+    let epoch = owner
+        .and_then(|owner| opened.context.cluster.volume(owner.volume))
+        .map(|it| it.backups.stored_epoch(it.epoch));
+    let stopped =
+        timeline.stopped().filter(|(_, last)| Some(*last) == epoch && timeline.ends_by(at_ms));
+    let at_ms = stopped.map_or(at_ms, |(stopped_ms, _)| at_ms.min(stopped_ms));
+    timeline.spans().iter().any(|span| span.contains(&at_ms)).then_some(at_ms)
+}
+
+/// The state of `stored` that `request` names.
+pub(super) async fn point(
+    opened: &Opened<'_>,
+    stored: &Stored,
+    request: &RestoreVolume,
+) -> Result<Point, ErrorBody> {
+    let (timeline, volume) = (&stored.timeline, &request.source);
+    if let Some(name) = &request.backup {
+        let backup = timeline.root.backup(name).map(Point::from);
+        return backup
+            .ok_or_else(|| stored::not_found(&opened.name, &format!("backup {volume}@{name}")));
+    }
+    let Some(at_ms) = request.at_ms else { return timeline.newest().await.map_err(failed) };
+    if let Some(at_ms) = effective_time(opened, timeline, at_ms) {
+        return timeline.at(at_ms).await.map_err(failed);
+    }
+    let mut spans = timeline.spans();
+    spans.sort_by_key(|span| span.start().abs_diff(at_ms).min(span.end().abs_diff(at_ms)));
+    spans.truncate(SPANS_SHOWN);
+    spans.sort_by_key(|span| *span.start());
+    let shown: Vec<_> = spans
+        .iter()
+        .map(|it| format!("{} to {}", format_time(*it.start()), format_time(*it.end())))
+        .collect();
+    let remedy = match shown.is_empty() {
+        true => "it has no log; restore one of its backups".to_owned(),
+        false => format!("the nearest restorable times are {}", shown.join(", and ")),
+    };
+    let message = format!("volume {volume} cannot be restored to {}", format_time(at_ms));
+    Err(ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoBackup))
+}

@@ -1,0 +1,182 @@
+//! Collects the garbage of targets: on request, and daily on the metadata leader.
+
+use super::{Backups, checks::sample_of_day, stored_settings, witness::writer_of};
+use holdfast_api::types::GarbageCollected;
+use holdfast_backup::{Check, Collection, Error, Repository, Result, Root, collect};
+use holdfast_cluster::runner::{Controller, Next, Schedule};
+use holdfast_local::clock::now_ms;
+use holdfast_meta::{Catalogue, TargetName, Volume};
+use holdfast_types::VolumeId;
+use std::time::{Duration, Instant};
+
+/// How often the leader checks whether a collection is due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// The time between collections. Each reads the index of every backup of a volume that has garbage.
+const INTERVAL: Duration = Duration::from_secs(86_400);
+
+/// On the leader, collects the garbage of all writable targets.
+pub struct Collector {
+    backups: Backups,
+    last: Option<Instant>,
+}
+
+impl Collector {
+    pub fn new(backups: Backups) -> Self {
+        Self { backups, last: None }
+    }
+}
+
+impl Controller for Collector {
+    fn schedule(&self) -> Schedule {
+        Schedule::every(CHECK_INTERVAL).on_leader(&self.backups.cluster.leadership)
+    }
+
+    async fn pass(&mut self) -> Next {
+        if self.last.is_some_and(|last| last.elapsed() < INTERVAL) {
+            return Next::Idle;
+        }
+        self.last = Some(Instant::now());
+        let targets: Vec<_> = {
+            let catalogue = self.backups.cluster.catalogue();
+            let writable = catalogue.backup_targets().filter(|(_, target)| !target.read_only);
+            writable.map(|(name, target)| (name.clone(), target.grace_s)).collect()
+        };
+        for (name, grace_s) in targets {
+            let collected = collect_target(&self.backups, &name, grace_s, false).await;
+            let problems = collected.map_or_else(|error| vec![error.to_string()], |it| it.problems);
+            if let Some(first) = problems.first() {
+                self.backups.cluster.events.record(format!(
+                    "backup target {name}: garbage collection is incomplete: {first}"
+                ));
+            }
+        }
+        Next::Idle
+    }
+}
+
+/// Collects this cluster's volumes in a target, or with `all` those of every cluster.
+pub async fn collect_target(
+    backups: &Backups,
+    name: &TargetName,
+    grace_s: u64,
+    all: bool,
+) -> Result<GarbageCollected> {
+    let target = backups.targets.open(name).await?;
+    target.check().await?;
+    let (mut total, mut unconfirmed_ms) = (GarbageCollected::default(), 0);
+    for id in backups.repositories(name).await? {
+        let repository = target.with_reserve().repository(id);
+        let collected = async {
+            match collection(backups, name, &repository, grace_s, all).await? {
+                Some(collection) => collect(&repository, collection).await,
+                None => Ok(Default::default()),
+            }
+        };
+        match collected.await {
+            Ok(it) => {
+                (total.objects, total.bytes) = (total.objects + it.objects, total.bytes + it.bytes);
+                unconfirmed_ms = it.unconfirmed_ms.max(unconfirmed_ms);
+            }
+            Err(error) => total.problems.push(format!("volume {id}: {error}")),
+        }
+        if all {
+            backups.check_or_log(name, id, Check::default()).await;
+        } else if is_of_deleted_volume(backups, name, &repository).await {
+            let daily = Check { reading: sample_of_day(now_ms()), ..Check::default() };
+            backups.check_or_log(name, id, daily).await;
+        }
+    }
+    if unconfirmed_ms > 0 {
+        backups.cluster.events.record(format!(
+            "backup target {name}: expiry is postponed, because the clock of node {} is {} s ahead \
+             of those of the store or the other nodes, or was recently stepped forward by that much",
+            backups.cluster.me.name,
+            unconfirmed_ms / 1000
+        ));
+    }
+    target.refill_reserve().await;
+    total.problems.extend(super::locks::extend(backups, &target).await);
+    Ok(total)
+}
+
+/// Whether this stored volume belongs to a deleted volume of this cluster. The daily checks miss
+/// such stored volumes, because they iterate over the catalogue.
+async fn is_of_deleted_volume(
+    backups: &Backups,
+    name: &TargetName,
+    repository: &Repository,
+) -> bool {
+    writer_of(&backups.cluster.catalogue(), name, repository.id()).is_none()
+        && repository.root().await.is_ok_and(|root| {
+            !root.is_empty() && root.owner.is_some_and(|it| it == backups.owner(it.volume))
+        })
+}
+
+/// Whether the target records a protection that another copy of this cluster may continue.
+async fn is_protected_by_a_copy(
+    backups: &Backups,
+    repository: &Repository,
+    volume: VolumeId,
+) -> Result<bool> {
+    let root = repository.root().await?;
+    Ok(stored_settings(&root).protection_keep_s.is_some()
+        && (root.first_line().is_some()
+            || backups.is_behind(volume, repository).await? == Some(true)))
+}
+
+async fn collection(
+    backups: &Backups,
+    name: &TargetName,
+    repository: &Repository,
+    grace_s: u64,
+    all: bool,
+) -> Result<Option<Collection>> {
+    let root = repository.root().await?;
+    let is_ours = root.owner.is_some_and(|it| it == backups.owner(it.volume));
+    let protected =
+        match plan(&backups.cluster.catalogue(), (name, repository.id()), &root, is_ours, all)? {
+            Plan::Skip => return Ok(None),
+            Plan::KeepLog => true,
+            Plan::ExpireLogUnlessProtected(volume) => {
+                super::retention::may_be_protected(backups, repository, volume).await?
+                    || is_protected_by_a_copy(backups, repository, volume).await?
+            }
+        };
+    let force = all && root.owner.is_some();
+    Ok(Some(Collection { grace_ms: grace_s.saturating_mul(1000), protected, force }))
+}
+
+/// How a stored volume is collected.
+enum Plan {
+    Skip,
+    KeepLog,
+    /// The catalogue knows of no protection, but the target may.
+    ExpireLogUnlessProtected(VolumeId),
+}
+
+fn plan(
+    catalogue: &Catalogue,
+    (name, id): (&TargetName, VolumeId),
+    root: &Root,
+    is_ours: bool,
+    all: bool,
+) -> Result<Plan> {
+    let Some(owner) = root.owner else { return Ok(Plan::KeepLog) };
+    let reads =
+        |volume: &&Volume| volume.unfinished_restore().is_some_and(|it| it.repository == id);
+    if let Some(volume) = catalogue.volumes_with_backups().chain(catalogue.trash()).find(reads) {
+        return Err(Error::Volume(format!(
+            "it is skipped while volume {} is restored from it",
+            volume.described_name()
+        )));
+    }
+    let protection = catalogue.volume(owner.volume).and_then(|it| it.backups.protection.as_ref());
+    Ok(match is_ours {
+        // A purged volume is collected regardless of its owner, because that cluster may no longer exist.
+        false if !all && !root.is_empty() => Plan::Skip,
+        // Only the owner knows when a protection ends.
+        false => Plan::KeepLog,
+        true if protection.is_some_and(|it| it.target == *name) => Plan::KeepLog,
+        true => Plan::ExpireLogUnlessProtected(owner.volume),
+    })
+}

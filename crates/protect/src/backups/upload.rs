@@ -1,0 +1,252 @@
+//! Uploads the backups of the snapshot views whose engines run on this node.
+
+use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, retention, rollback, settings};
+use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use holdfast_backup::{
+    Backup, Blocks, ChangedSlots, Collection, Contents, Error, NewBackup, Purpose, Result, Source,
+    back_up, collect,
+};
+use holdfast_cluster::{
+    SnapshotCallError,
+    peer::TransferRole,
+    runner::{self, Controller, Next, Retry, Schedule},
+};
+use holdfast_meta::{
+    BackupChange, BackupJob, BackupKind, Catalogue, CloneOrigin, FeatureLevel, Volume,
+};
+use holdfast_types::{BlockMask, SlotNo, SnapshotId, size};
+use std::{collections::BTreeSet, sync::Arc};
+use tokio::sync::watch;
+
+/// Runs the view's jobs until it is dropped. They run concurrently, so that a failing target does
+/// not hold up another.
+pub(super) async fn follow(engine: &Engine, mut touched: watch::Receiver<()>) {
+    let (mut started, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+    loop {
+        let new_job = |view: &Volume| {
+            let job = view.jobs.backups.iter().find(|job| !started.contains(&job.id))?;
+            Some((job.clone(), view.origin.clone()?))
+        };
+        tokio::select! {
+            (job, origin) = engine.wait_for(&mut touched, new_job) => {
+                started.insert(job.id);
+                running.push(run_job(engine, job, origin, touched.clone()));
+            }
+            Some(id) = running.next() => drop(started.remove(&id)),
+        }
+    }
+}
+
+/// Returns the job's id when it has ended or was cancelled.
+async fn run_job(
+    engine: &Engine,
+    job: BackupJob,
+    origin: CloneOrigin,
+    mut touched: watch::Receiver<()>,
+) -> u64 {
+    let role = TransferRole::Job(job.id);
+    let transfer = engine.backups.registry.add(engine.volume, role, Transfer::default());
+    let upload = Upload { engine, job: &job, origin, transfer };
+    let is_over = |view: &Volume| (!view.jobs.backups.contains(&job)).then_some(());
+    tokio::select! {
+        biased;
+        () = engine.wait_for(&mut touched, is_over) => {}
+        _ = runner::run(upload) => {}
+    }
+    job.id
+}
+
+struct Upload<'a> {
+    engine: &'a Engine,
+    job: &'a BackupJob,
+    origin: CloneOrigin,
+    transfer: Arc<Transfer>,
+}
+
+/// Each pass is one attempt, until the job has ended.
+impl Controller for Upload<'_> {
+    fn schedule(&self) -> Schedule {
+        Schedule::at_once().with_backoff(RETRY_FIRST, RETRY_MAX)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let Self { engine, job, origin, transfer } = &*self;
+        let mut catalogue = engine.backups.cluster.meta.catalogue();
+        let _ = catalogue.wait_for(|it| it.may_run(origin.volume, job)).await;
+        let result = self.attempt(transfer).await;
+        let error = result.as_ref().err();
+        let is_final = matches!(error, None | Some(Error::NotOwner(_) | Error::NameTaken(_)));
+        // Report the error again if another job's success has cleared it from the catalogue.
+        let is_unreported = catalogue.borrow().backup_error(origin.volume, &job.target).is_none();
+        if transfer.attempted(error) || is_final || is_unreported {
+            self.report(&result, is_final).await;
+        }
+        if !is_final {
+            return Next::Failed;
+        }
+        let end =
+            BackupChange::End { view: engine.volume, job: job.id, is_complete: error.is_none() };
+        let retry = Retry::backoff(RETRY_FIRST, RETRY_MAX);
+        retry.until(|| async { engine.propose(end.clone()).await.ok() }).await;
+        Next::Stop
+    }
+}
+
+impl Upload<'_> {
+    async fn report(&self, result: &Result<Backup>, is_final: bool) {
+        let (BackupJob { target, name, kind, .. }, volume) = (self.job, &self.origin.volume_name);
+        let what = match kind {
+            BackupKind::Base => format!("volume {volume}: the base backup of its protection"),
+            _ => format!("backup {volume}@{name}"),
+        };
+        let events = &self.engine.backups.cluster.events;
+        match result {
+            Ok(_) if *kind == BackupKind::Base => {}
+            Ok(backup) => {
+                let (name, size) = (&backup.name, size::show(backup.contents.uploaded_bytes));
+                events.record(format!(
+                    "backup {volume}@{name}: complete in {target}, {size} uploaded"
+                ));
+            }
+            Err(error) => {
+                tracing::warn!(volume = %self.origin.volume, backup = %name, %error, "a backup failed");
+                let outlook = if is_final { "failed" } else { "failed, and is retried" };
+                events.record(format!("{what}: {outlook}: {error}"));
+                let (volume, target, error) =
+                    (self.origin.volume, target.clone(), error.to_string());
+                // If this proposal fails, the event still records the error.
+                let _ =
+                    self.engine.propose(BackupChange::NoteError { volume, target, error }).await;
+            }
+        }
+    }
+
+    async fn attempt(&self, transfer: &Transfer) -> Result<Backup> {
+        let (backups, job) = (&self.engine.backups, self.job);
+        let _turn = backups.uploads.wait(job.target.as_str()).await;
+        backups.compare_lines(self.origin.volume, &job.target).await?;
+        let (volume, backup) = plan_backup(&backups.cluster.catalogue(), &self.origin, job)?;
+        let mut new = NewBackup {
+            backup,
+            owner: backups.owner(volume.id),
+            epoch: self.engine.epoch.get(),
+            full: job.full,
+        };
+        let target = backups.targets.open(&job.target).await?;
+        let repository = target.repository(volume.repository(&job.target));
+        let throttle = backups.targets.throttle(&job.target).await?;
+        rollback::check_backup(self.engine, &job.target, &repository, &mut new).await?;
+        // A branch suspends the retention, which would otherwise delete the lost backups.
+        if let (BackupKind::Scheduled(_), Some(it)) = (&job.kind, backups.cluster.volume(volume.id))
+        {
+            new.backup.purpose = retention::purpose(&it, job);
+        }
+        let result = loop {
+            let result = back_up(&repository, &new, self, &throttle, &transfer.progress).await;
+            // The name of a scheduled backup may have been taken by a run under another clock, or by
+            // the stored volume's previous owner.
+            match (&result, &job.kind, holdfast_local::clock::next_name(&new.backup.name)) {
+                (Err(Error::NameTaken(_)), BackupKind::Scheduled(_), Some(next)) => {
+                    new.backup.name = next;
+                }
+                _ => break result,
+            }
+        };
+        if matches!(result, Err(Error::Superseded)) {
+            // A garbage collection has closed this writer, and packs uploaded since then still use
+            // space. Only another collection can prove that they are unreferenced.
+            let sweep = Collection { grace_ms: u64::MAX, protected: true, force: true };
+            collect(&target.with_half_reserve().repository(repository.id()), sweep).await?;
+        }
+        let backup = result?;
+        let expired = retention::expire(backups, &repository, volume.id, job).await;
+        backups.record_listing(&job.target, repository.id()).await;
+        expired.map(|()| backup)
+    }
+}
+
+/// The volume whose snapshot `job` uploads, and the backup's record before it has contents.
+fn plan_backup(
+    catalogue: &Catalogue,
+    origin: &CloneOrigin,
+    job: &BackupJob,
+) -> Result<(Volume, Backup)> {
+    let Some((volume, snapshot)) =
+        catalogue.volume(origin.volume).zip(catalogue.snapshot(origin.snapshot))
+    else {
+        return Err(Error::Volume("the snapshot was lost; delete this backup".to_owned()));
+    };
+    let (purpose, taken_ms) = match &job.kind {
+        BackupKind::Manual => (Purpose::Manual, snapshot.label.created_ms),
+        BackupKind::Scheduled(_) => (retention::purpose(volume, job), snapshot.label.created_ms),
+        BackupKind::Base => (Purpose::Base, job.started_ms),
+    };
+    let backup = Backup {
+        id: job.id,
+        name: job.name.to_string(),
+        purpose,
+        group: job.group.iter().map(ToString::to_string).collect(),
+        snapshot: snapshot.id,
+        history: volume.backup_history(),
+        lsn: snapshot.position().unwrap_or(0),
+        taken_ms,
+        completed_ms: 0,
+        deleted_ms: None,
+        size_bytes: snapshot.size_bytes,
+        contents: Contents::default(),
+    };
+    Ok((volume.clone(), backup))
+}
+
+fn not_compared(cause: SnapshotCallError) -> Error {
+    Error::Volume(format!("no replica can list the snapshot's changes: {cause}"))
+}
+
+impl Source for Upload<'_> {
+    fn blocks(&self) -> &dyn Blocks {
+        self.engine
+    }
+
+    fn update_settings(&self, stored: &mut serde_json::Value) {
+        let as_of = super::Stamp::now(&self.engine.backups);
+        if let Some(volume) = self.engine.backups.cluster.volume(self.origin.volume) {
+            settings::update(stored, &volume, &self.job.target, &as_of);
+        }
+    }
+
+    fn has_snapshot(&self, snapshot: SnapshotId) -> bool {
+        let catalogue = self.engine.backups.cluster.catalogue();
+        catalogue
+            .snapshot(snapshot)
+            .is_some_and(|it| it.volume == self.origin.volume && it.lsn().is_some())
+    }
+
+    fn changes(&self, since: Option<SnapshotId>, from: u64) -> BoxFuture<'_, Result<ChangedSlots>> {
+        let (target, from) = (self.origin.snapshot, SlotNo::new(from));
+        Box::pin(async move {
+            let changes =
+                self.engine.backups.cluster.changed_slots(self.origin.volume, since, target, from);
+            let (runs, next) = changes.await.map_err(not_compared)?;
+            let runs = runs
+                .into_iter()
+                .map(|(first, count)| first.get()..first.get().saturating_add(count));
+            Ok((runs.collect(), next.map(SlotNo::get)))
+        })
+    }
+
+    fn changed_blocks(
+        &self,
+        base: SnapshotId,
+        slots: Vec<u64>,
+    ) -> BoxFuture<'_, Result<Vec<BlockMask>>> {
+        let (target, count) = (self.origin.snapshot, slots.len());
+        // A node of an earlier release can neither answer the request nor read a delta.
+        if self.engine.backups.cluster.catalogue().feature_level() < FeatureLevel::V7 {
+            return Box::pin(std::future::ready(Ok(vec![BlockMask::MAX; count])));
+        }
+        let slots = slots.into_iter().map(SlotNo::new).collect();
+        let masks =
+            self.engine.backups.cluster.changed_blocks(self.origin.volume, base, target, slots);
+        Box::pin(async { masks.await.map_err(not_compared) })
+    }
+}

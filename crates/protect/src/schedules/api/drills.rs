@@ -1,0 +1,77 @@
+//! Requests, lists and cancels restore drills.
+
+use holdfast_api::types::{DrillResult, DrillStatus, ErrorBody, Expect};
+use holdfast_cluster::{
+    Cluster,
+    api::{errors, preconditions},
+};
+use holdfast_local::clock::now_ms;
+use holdfast_meta::{
+    BackupChange, Command, DrillChange, DrillState, DrillSuccess, TargetName, Volume,
+};
+
+pub async fn list(cluster: &Cluster, only: Option<String>) -> Result<Vec<DrillStatus>, ErrorBody> {
+    let of = |volume: &Volume| {
+        volume.drills().map(|(target, _)| describe(volume, target)).collect::<Vec<_>>()
+    };
+    if let Some(name) = only {
+        return Ok(of(&preconditions::volume(cluster, &name, &Expect::default()).await?));
+    }
+    let mut all: Vec<_> =
+        cluster.latest_catalogue().await.volumes_with_backups().flat_map(of).collect();
+    all.sort_by(|a, b| a.volume.cmp(&b.volume));
+    Ok(all)
+}
+
+pub async fn start(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+    target: &str,
+) -> Result<DrillStatus, ErrorBody> {
+    let (target, volume) =
+        (errors::parse(target)?, preconditions::volume(cluster, name, expect).await?);
+    propose(cluster, &volume, expect, &target, now_ms(), DrillChange::Request(None)).await?;
+    Ok(describe(&cluster.volume(volume.id).unwrap_or(volume), &target))
+}
+
+pub async fn cancel(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+    target: &str,
+) -> Result<(), ErrorBody> {
+    let (target, volume): (TargetName, _) =
+        (errors::parse(target)?, preconditions::volume(cluster, name, expect).await?);
+    match volume.drill(&target).and_then(|it| it.requested_ms) {
+        Some(at_ms) => {
+            propose(cluster, &volume, expect, &target, at_ms, DrillChange::End(None)).await
+        }
+        None => Ok(()),
+    }
+}
+
+async fn propose(
+    cluster: &Cluster,
+    volume: &Volume,
+    expect: &Expect,
+    target: &TargetName,
+    requested_ms: u64,
+    change: DrillChange,
+) -> Result<(), ErrorBody> {
+    let change =
+        BackupChange::Drill { volume: volume.id, target: target.clone(), requested_ms, change };
+    preconditions::propose(cluster, volume, expect, Command::Backup(change)).await.map(drop)
+}
+
+fn describe(volume: &Volume, target: &TargetName) -> DrillStatus {
+    let DrillState { requested_ms, success, .. } =
+        volume.drill(target).cloned().unwrap_or_default();
+    let last_success =
+        success.map(|DrillSuccess { backup, ended_ms, duration_ms, data_bytes, compared }| {
+            DrillResult { backup, ended_ms, duration_ms, data_bytes, compared }
+        });
+    let error = volume.drill_failure(target).cloned();
+    let (volume, target) = (volume.name.to_string(), target.to_string());
+    DrillStatus { volume, target, requested_ms, last_success, error }
+}

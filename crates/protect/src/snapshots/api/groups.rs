@@ -1,0 +1,84 @@
+//! Snapshot groups. A group has no record of its own: it is the snapshots that carry its id.
+
+use super::{failed, not_found, propose, status};
+use crate::snapshots::create;
+use holdfast_api::types::{CreateSnapshotGroup, ErrorBody, ErrorCode, Expect, SnapshotGroupStatus};
+use holdfast_cluster::{
+    Cluster,
+    api::{errors, preconditions},
+};
+use holdfast_meta::{Catalogue, FeatureLevel, GROUP_VOLUMES_MAX, SnapshotChange, SnapshotLabel};
+use holdfast_types::SnapshotId;
+use std::collections::BTreeSet;
+
+pub async fn create(
+    cluster: &Cluster,
+    expect: Expect,
+    create: CreateSnapshotGroup,
+) -> Result<SnapshotGroupStatus, ErrorBody> {
+    let name = errors::parse(&create.name)?;
+    let names: BTreeSet<_> = create.volumes.iter().collect();
+    if !(1..=GROUP_VOLUMES_MAX).contains(&names.len()) {
+        let message = format!("a group must have 1 to {GROUP_VOLUMES_MAX} volumes");
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, ""));
+    }
+    errors::catch_up(cluster).await?;
+    errors::require_level(cluster, FeatureLevel::V4).await?;
+    let id = |name: &String| {
+        let volume = errors::volume(cluster, name)?;
+        preconditions::check(cluster, &volume, &expect).map(|()| volume.id)
+    };
+    let volumes = names.into_iter().map(id).collect::<Result<Vec<_>, _>>()?;
+    let is_new = cluster.catalogue().group_by_name(&name).is_none();
+    let (group, labels) = (Some(SnapshotId::default()), create.labels);
+    let label = SnapshotLabel { name: Some(name), group, labels, ..Default::default() };
+    create::create(cluster, &volumes, &label).await.map_err(|error| failed(cluster, error))?;
+    if is_new {
+        let volumes = create.volumes.join(", ");
+        cluster.events.record(format!("snapshot group {}: created for {volumes}", create.name));
+    }
+    let catalogue = cluster.catalogue();
+    Ok(describe(&catalogue, find(&catalogue, &create.name)?))
+}
+
+pub fn list(catalogue: &Catalogue) -> Vec<SnapshotGroupStatus> {
+    let mut ids: Vec<_> = catalogue.grouped_snapshots().filter_map(|it| it.label.group).collect();
+    ids.dedup();
+    ids.into_iter().map(|id| describe(catalogue, id)).collect()
+}
+
+pub async fn show(cluster: &Cluster, text: &str) -> Result<SnapshotGroupStatus, ErrorBody> {
+    let catalogue = cluster.latest_catalogue().await;
+    Ok(describe(&catalogue, find(&catalogue, text)?))
+}
+
+pub async fn delete(cluster: &Cluster, text: &str) -> Result<(), ErrorBody> {
+    errors::catch_up(cluster).await?;
+    let catalogue = cluster.catalogue();
+    let id = find(&catalogue, text)?;
+    propose(cluster, SnapshotChange::Delete(catalogue.group(id).map(|it| it.id).collect())).await?;
+    cluster.events.record(format!("snapshot group {}: deleted", describe(&catalogue, id).name));
+    Ok(())
+}
+
+pub(crate) fn find(catalogue: &Catalogue, text: &str) -> Result<SnapshotId, ErrorBody> {
+    let by_id = text.parse().ok().filter(|id| catalogue.group(*id).next().is_some());
+    let found = by_id.or_else(|| catalogue.group_by_name(&text.parse().ok()?));
+    found.ok_or_else(|| not_found("snapshot group", text, "see `holdfast snapshot list`"))
+}
+
+fn describe(catalogue: &Catalogue, id: SnapshotId) -> SnapshotGroupStatus {
+    let mut snapshots: Vec<_> =
+        catalogue.group(id).map(|it| status::snapshot(catalogue, it)).collect();
+    snapshots.sort_by(|a, b| a.volume.cmp(&b.volume));
+    // The snapshots share one label, and change their state together.
+    let first = snapshots.first().cloned().unwrap_or_default();
+    SnapshotGroupStatus {
+        id: id.to_string(),
+        name: first.name,
+        state: first.state,
+        created: first.created,
+        created_ms: first.created_ms,
+        snapshots,
+    }
+}

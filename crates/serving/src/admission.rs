@@ -1,0 +1,445 @@
+//! Admission control, which runs before the handshake completes. An admitted client has a
+//! connection slot and a volume that is serving. Any other client is told why it was refused.
+
+use crate::{
+    attach_failures::AttachFailures,
+    clients::{ClientHost, ClientRegistry, ConnectionGuard},
+    connection_limiter::{ConnectionLimiter, LimitReached},
+    export_name::{ExportLookup, ExportSelector},
+    exports::{self, ExportList},
+    unavailability,
+};
+use holdfast_api::AuditEvent;
+use holdfast_cluster::{
+    Cluster, name_of,
+    security::{Security, clients::ClientCertificate},
+};
+use holdfast_frontend::{ClientRefusal, Export, Exports};
+use holdfast_link::handshakes::HandshakeTicket;
+use holdfast_meta::{Catalogue, Volume, VolumeName};
+use holdfast_trust::TrustError;
+use holdfast_types::{AttachmentNo, VolumeId, advice};
+use parking_lot::Mutex;
+use std::{
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, timeout},
+};
+
+/// How long a client waits for a volume that is attached here to start serving. This covers an
+/// engine restart, the expiry of an old lease and a recovery.
+const SERVED_WAIT: Duration = Duration::from_secs(10);
+/// The interval at which a volume that is not serving yet is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The handles that decide whether a client may open a volume. Cloned handles share the same state.
+#[derive(Clone)]
+pub struct AdmissionControl {
+    pub cluster: Cluster,
+    pub security: Arc<Security>,
+    pub exports: ExportList,
+    pub clients: ClientRegistry,
+    pub failures: AttachFailures,
+    pub connections: ConnectionLimiter,
+}
+
+/// Why a client is refused. The client receives the text.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error(transparent)]
+    ConnectionLimit(#[from] LimitReached),
+    #[error("{0}")]
+    NotFound(String),
+    #[error(transparent)]
+    Forbidden(#[from] TrustError),
+    #[error(
+        "volume {name} {obstacle}; this node keeps retrying, see `{show_volume}`",
+        show_volume = advice::show_volume(.name)
+    )]
+    Unavailable { name: VolumeName, obstacle: String },
+}
+
+/// The resources that an admitted client holds until it disconnects.
+#[derive(Debug)]
+pub(crate) struct AdmissionPermit {
+    pub(crate) volume: VolumeId,
+    /// The attachment that the client named or takes part in, or zero if it named none.
+    pub(crate) attachment: AttachmentNo,
+    _slot: OwnedSemaphorePermit,
+    pub(crate) presence: ConnectionGuard,
+}
+
+/// Where a client connects from.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientOrigin {
+    /// The peer address, formatted for the log.
+    pub(crate) address: String,
+    pub(crate) machine: ClientHost,
+}
+
+/// A restricted node, and the only volume that its connection may open.
+pub struct RestrictedClient {
+    pub node: String,
+    pub volume: VolumeId,
+}
+
+/// A requested volume that this node should serve.
+struct ResolvedExport {
+    asked: ExportSelector,
+    volume: Volume,
+    read_only: bool,
+    /// The volume's current attachment number.
+    attachment: AttachmentNo,
+}
+
+/// One client's view of the exports during its handshake.
+pub(crate) struct Admission {
+    control: AdmissionControl,
+    ticket: HandshakeTicket,
+    peer: ClientOrigin,
+    decided: Mutex<AdmissionState>,
+    /// The client's certificate, which is set after the TLS handshake.
+    pub(crate) certificate: OnceLock<ClientCertificate>,
+    /// Whether the client has named its attachment outside the export name, as an NVMe host does.
+    names_attachment: bool,
+    restricted: Option<RestrictedClient>,
+}
+
+#[derive(Debug, Default)]
+struct AdmissionState {
+    /// The last export name that required a catalogue refresh, and whether the refresh succeeded.
+    refreshed: Option<(String, bool)>,
+    /// The export that was asked for last, and the answer.
+    answer: Option<(String, Result<Export, ClientRefusal>)>,
+    pass: Option<AdmissionPermit>,
+}
+
+impl Admission {
+    pub(crate) fn new(
+        control: AdmissionControl,
+        ticket: HandshakeTicket,
+        peer: ClientOrigin,
+    ) -> Self {
+        Self {
+            control,
+            ticket,
+            peer,
+            decided: Mutex::default(),
+            certificate: OnceLock::new(),
+            names_attachment: false,
+            restricted: None,
+        }
+    }
+
+    pub(crate) fn limited_to(self, restricted: Option<RestrictedClient>) -> Self {
+        // The connection is closed when its attachment ends, as if it had named that.
+        Self { names_attachment: restricted.is_some(), restricted, ..self }
+    }
+
+    pub(crate) fn for_nvme(self) -> Self {
+        Self { names_attachment: true, ..self }
+    }
+
+    /// Whether this client must put the attachment number in the export name. A node that became an
+    /// NVMe path requires the number, and only NVMe hosts can supply it in another way.
+    fn needs_number(&self, volume: &Volume) -> bool {
+        !self.names_attachment && volume.nvme_paths.contains(&self.control.cluster.me.id)
+    }
+
+    /// Returns the permit if the client was admitted.
+    pub(crate) fn into_permit(self) -> Option<AdmissionPermit> {
+        self.decided.into_inner().pass
+    }
+
+    /// Builds an audit event for an action of this client.
+    pub(crate) fn audit_event(&self, what: String) -> AuditEvent {
+        let cluster = &self.control.cluster;
+        let who = self
+            .certificate
+            .get()
+            .map(|it| it.owner(cluster.catalogue().grants(), cluster.clock.read().reached_s()));
+        let who = who.or_else(|| self.restricted.as_ref().map(|it| format!("node {}", it.node)));
+        AuditEvent {
+            who: who.unwrap_or_else(|| "anybody".to_owned()),
+            from: self.peer.address.clone(),
+            what,
+        }
+    }
+
+    /// See [`ClientCertificate::only_reads`]. A certificate for a volume also covers its snapshots.
+    fn only_reads(
+        &self,
+        catalogue: &Catalogue,
+        volume: Option<VolumeId>,
+    ) -> Result<bool, TrustError> {
+        if self.restricted.as_ref().is_some_and(|it| Some(it.volume) != volume) {
+            return Err(TrustError("this connection is for another volume".to_owned()));
+        }
+        let Some(certificate) = self.certificate.get() else { return Ok(false) };
+        let source = volume.and_then(|id| catalogue.volume(id)?.view_origin()).map(|it| it.volume);
+        let now_s = self.control.cluster.clock.read().reached_s();
+        let only_reads = |volume| certificate.only_reads(catalogue.grants(), volume, now_s);
+        only_reads(volume).or_else(|_| only_reads(source))
+    }
+
+    async fn evaluate(&self, export: &Export) -> Result<(Export, AdmissionPermit), Refusal> {
+        let slot = self.control.connections.enter().await?;
+        // This wait is the node's delay, not the client's, so others may use the handshake slot
+        // meanwhile.
+        let _aside = self.ticket.suspend_handshake();
+        let (volume, by, export) = self.served(&export.name).await?;
+        let (presence, machines) = self.control.clients.enter(volume, self.peer.machine);
+        if let Some(machines) = machines.filter(|_| !export.geometry.read_only) {
+            let machines: Vec<String> = machines.iter().map(ToString::to_string).collect();
+            tracing::warn!(
+                volume = export.name,
+                machines = machines.join(", "),
+                "clients on several machines can write to this volume; mounting it on two of \
+                 them corrupts any file system that is not a cluster file system"
+            );
+        }
+        if self.control.security.gate.is_secure() {
+            let how = if export.geometry.read_only { ", read-only" } else { "" };
+            self.control
+                .security
+                .audit
+                .opened(self.audit_event(format!("open volume {}{how}", export.name)));
+        }
+        Ok((export, AdmissionPermit { volume, attachment: by, _slot: slot, presence }))
+    }
+
+    /// Waits until the volume is serving, and returns its export.
+    async fn served(&self, name: &str) -> Result<(VolumeId, AttachmentNo, Export), Refusal> {
+        let mut changes = self.control.exports.changes();
+        let until = Instant::now() + SERVED_WAIT;
+        loop {
+            changes.mark_unchanged();
+            let Some(here) = self.here(name) else {
+                return Err(Refusal::NotFound(self.not_found_reason(name)));
+            };
+            let volume = here.volume.id;
+            let obstacle =
+                unavailability::reason(&self.control.cluster, &self.control.failures, volume)
+                    .await
+                    .map(|it| it.to_string());
+            let obstacle = match (obstacle, self.control.exports.get(volume, here.attachment)) {
+                (None, Some(mut export)) => {
+                    export.geometry.read_only |= here.read_only
+                        || self.only_reads(&self.control.cluster.catalogue(), Some(volume))?;
+                    let by = here.asked.attachment.map_or(AttachmentNo::ZERO, |_| here.attachment);
+                    return Ok((volume, by, Export { name: name.to_owned(), ..export }));
+                }
+                (None, None) => "is about to be served".to_owned(),
+                (Some(obstacle), _) => obstacle,
+            };
+            if Instant::now() >= until {
+                return Err(Refusal::Unavailable { name: here.asked.name, obstacle });
+            }
+            // The loop checks again after either a change or a timeout.
+            let _ = timeout(POLL_INTERVAL, changes.changed()).await;
+        }
+    }
+
+    /// Resolves an export name, if this node should serve it.
+    fn here(&self, name: &str) -> Option<ResolvedExport> {
+        let asked = ExportSelector::parse(name)?;
+        let catalogue = self.control.cluster.catalogue();
+        let ExportLookup::Valid(volume) = asked.look_up(&catalogue) else { return None };
+        if asked.attachment.is_none() && self.needs_number(volume) {
+            return None;
+        }
+        let read_only = self.is_read_only(&catalogue, volume)?;
+        let attachment = catalogue.attachment_no(volume.id);
+        Some(ResolvedExport { asked, volume: volume.clone(), read_only, attachment })
+    }
+
+    /// Waits until the local catalogue knows the requested attachment or has passed a read barrier.
+    /// Returns `false` on timeout.
+    async fn sync_catalogue(&self, asked: &ExportSelector) -> bool {
+        let mut catalogues = self.control.cluster.meta.catalogue();
+        let refreshed =
+            catalogues.wait_for(|now| asked.look_up(now) != ExportLookup::AttachmentUnknown);
+        let all = async {
+            if self.control.cluster.meta.read_barrier(SERVED_WAIT).await.is_err() {
+                std::future::pending().await
+            }
+        };
+        let either = async {
+            tokio::select! {
+                _ = refreshed => {}
+                () = all => {}
+            }
+        };
+        timeout(SERVED_WAIT, either).await.is_ok()
+    }
+
+    /// Explains why the attachment number that a client requested is not valid.
+    fn stale_attachment_reason(&self, catalogue: &Catalogue, asked: &ExportSelector) -> String {
+        let (name, by) = (&asked.name, asked.attachment.unwrap_or_default());
+        let now = match catalogue.by_name(name) {
+            None => "there is no such volume now".to_owned(),
+            Some(Volume { attached: None, .. }) => "the volume is attached to no node".to_owned(),
+            Some(volume) if catalogue.is_shared(volume.id) => {
+                "the volume is shared under other numbers".to_owned()
+            }
+            Some(volume @ Volume { attached: Some(attached), .. }) => {
+                let now = catalogue.attachment_no(volume.id);
+                let node = name_of(&self.control.cluster, attached.node);
+                let at = self.control.cluster.nbd_uri(attached.node, name.as_str());
+                let at = at.map(|uri| format!(", at {uri}")).unwrap_or_default();
+                format!("the volume is attached to node {node} by attachment {now}{at}")
+            }
+        };
+        format!("attachment {by} of volume {name} is over: {now}")
+    }
+
+    /// Whether this client has read-only access, or `None` if it may not open the volume here.
+    fn is_read_only(&self, catalogue: &Catalogue, volume: &Volume) -> Option<bool> {
+        let (attached, me) = (volume.attached?, self.control.cluster.me.id);
+        let relays = self.restricted.is_none() && volume.relays.contains(&me);
+        let here = attached.node == me || relays;
+        // A restricted node keeps writing when its engine fails over to a reader.
+        let is_reader = self.restricted.is_none() && volume.readers.contains(&me);
+        let read_only = attached.read_only || is_reader;
+        here.then_some(self.only_reads(catalogue, Some(volume.id)).ok()? || read_only)
+    }
+}
+
+impl Exports for Admission {
+    /// Lists exports from the catalogue, which a restarted node has before it serves any volume.
+    fn list(&self) -> Vec<Export> {
+        let catalogue = self.control.cluster.catalogue();
+        let here = catalogue
+            .volumes_on(self.control.cluster.me.id)
+            .filter(|volume| !self.needs_number(volume))
+            .filter_map(|volume| {
+                Some(exports::export(volume, self.is_read_only(&catalogue, volume)?))
+            });
+        let mut all: Vec<_> = here.collect();
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all
+    }
+
+    fn find(&self, name: &str) -> Option<Export> {
+        if name.is_empty() {
+            let mut all = self.list();
+            return if all.len() == 1 { all.pop() } else { None };
+        }
+        let here = self.here(name)?;
+        // The name keeps its attachment number, so a client that reconnects with it stays bound to
+        // that attachment.
+        Some(Export { name: name.to_owned(), ..exports::export(&here.volume, here.read_only) })
+    }
+
+    fn permit(&self, name: &str) -> Result<(), ClientRefusal> {
+        if name.is_empty() && !self.list().is_empty() {
+            return Ok(());
+        }
+        let catalogue = self.control.cluster.catalogue();
+        let volume = ExportSelector::parse(name).and_then(|asked| catalogue.by_name(&asked.name));
+        let refused = |why: &String| {
+            self.control
+                .security
+                .audit
+                .refused(self.audit_event(format!("open volume {name}")), why)
+        };
+        let permitted = self.only_reads(&catalogue, volume.map(|it| it.id));
+        permitted.map(drop).map_err(String::from).inspect_err(refused).map_err(ClientRefusal)
+    }
+
+    fn may_be_stale(&self, name: &str) -> bool {
+        let Some(asked) = ExportSelector::parse(name) else { return false };
+        asked.look_up(&self.control.cluster.catalogue()) == ExportLookup::AttachmentUnknown
+            && self.decided.lock().refreshed.as_ref().is_none_or(|(refreshed, _)| refreshed != name)
+    }
+
+    fn refresh<'a>(&'a self, name: &'a str) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+        Box::pin(async move {
+            let Some(asked) = ExportSelector::parse(name) else { return };
+            let _aside = self.ticket.suspend_handshake();
+            let is_certain = self.sync_catalogue(&asked).await;
+            self.decided.lock().refreshed = Some((name.to_owned(), is_certain));
+        })
+    }
+
+    fn not_found_reason(&self, name: &str) -> String {
+        if name.is_empty() {
+            return "the client must specify an export name, because this node does not serve \
+                 exactly one volume"
+                .to_owned();
+        }
+        let catalogue = self.control.cluster.catalogue();
+        let asked = ExportSelector::parse(name);
+        let lookup = asked.as_ref().map(|asked| (asked, asked.look_up(&catalogue)));
+        let volume = match lookup {
+            Some((_, ExportLookup::Valid(volume))) => volume,
+            Some((_, ExportLookup::AttachmentUnknown))
+                if !self
+                    .decided
+                    .lock()
+                    .refreshed
+                    .as_ref()
+                    .is_some_and(|(refreshed, sure)| refreshed == name && *sure) =>
+            {
+                return format!(
+                    "volume {name} is not in this node's catalogue, and the metadata group does \
+                     not answer; try again"
+                );
+            }
+            Some((asked, ExportLookup::AttachmentEnded | ExportLookup::AttachmentUnknown)) => {
+                return self.stale_attachment_reason(&catalogue, asked);
+            }
+            Some((_, ExportLookup::NoVolume)) | None => {
+                return format!("there is no volume {name:?}; `holdfast volume list` shows all");
+            }
+        };
+        let Some(attached) = volume.attached else {
+            let me = &self.control.cluster.me.name;
+            return format!(
+                "volume {name} is attached to no node; run `{attach}` to serve it here",
+                attach = advice::attach(&name, &me, &volume.shown_id(), &None)
+            );
+        };
+        if self.needs_number(volume) {
+            let (me, number) = (&self.control.cluster.me.name, catalogue.attachment_no(volume.id));
+            return format!(
+                "this node is only an NVMe path of volume {name}; request the export \
+                 {name}@{number}, or run `{relay}`",
+                relay = advice::relay(&name, &me, &volume.shown_id(), &volume.current_attachment())
+            );
+        }
+        let node = name_of(&self.control.cluster, attached.node);
+        match self.control.cluster.nbd_uri(attached.node, volume.name.as_str()) {
+            Some(uri) => format!("volume {name} is served by node {node}: connect to {uri}"),
+            None => format!("volume {name} is served by node {node}, on its unix socket"),
+        }
+    }
+
+    fn admit(&self, export: &Export) -> Option<Result<Export, ClientRefusal>> {
+        let (name, answer) = self.decided.lock().answer.take()?;
+        (name == export.name).then_some(answer)
+    }
+
+    fn decide<'a>(&'a self, export: &'a Export) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+        Box::pin(async move {
+            let evaluated = self.evaluate(export).await;
+            let mut decided = self.decided.lock();
+            let answer = match evaluated {
+                Ok((export, pass)) => {
+                    decided.pass = Some(pass);
+                    Ok(export)
+                }
+                Err(refusal) => {
+                    let reason = refusal.to_string();
+                    tracing::info!(peer = self.peer.address, reason, "client refused");
+                    Err(ClientRefusal(reason))
+                }
+            };
+            decided.answer = Some((export.name.clone(), answer));
+        })
+    }
+}

@@ -1,0 +1,147 @@
+//! Keeps a running engine as the catalogue describes it.
+
+use super::{
+    AttachmentTask, RETRY_FIRST, RETRY_MAX,
+    plan::{Adjustment, RunningEngine},
+};
+use crate::{handover, shard_exports};
+use holdfast_cluster::{
+    name_of,
+    runner::{self, Controller, Next, Schedule},
+    work::Work,
+};
+use holdfast_engine::runtime::ShardGone;
+use holdfast_types::{BLOCK_BYTES, Epoch, NodeId};
+use std::time::{Duration, Instant};
+use tokio::{sync::watch, time::timeout};
+
+/// Returns when the engine stops, or when the desired state requires a different engine.
+pub(super) async fn follow(task: &mut AttachmentTask, engine: RunningEngine) {
+    let (shard, volume, (stop, stopped)) =
+        (task.cluster.shard.clone(), task.volume, watch::channel(None));
+    // The stop only wakes the controller, because it must not cancel a handover.
+    let report_stop = async {
+        stop.send_replace(Some(shard.engine_stopped(volume).await.is_ok()));
+        std::future::pending().await
+    };
+    tokio::select! {
+        _ = runner::run(Serving { task, engine, stopped }) => {}
+        () = report_stop => {}
+    }
+}
+
+struct Serving<'a> {
+    task: &'a mut AttachmentTask,
+    engine: RunningEngine,
+    /// Once the engine has stopped, whether its shard still runs.
+    stopped: watch::Receiver<Option<bool>>,
+}
+
+impl Controller for Serving<'_> {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_change(self.task.desired.clone()).or_on_change(self.stopped.clone())
+    }
+
+    async fn pass(&mut self) -> Next {
+        let stopped = *self.stopped.borrow();
+        if let Some(has_shard) = stopped {
+            if has_shard {
+                self.task.note_restart().await;
+            }
+            return Next::Stop;
+        }
+        self.task.cluster.work.add(Work::Attach, 1);
+        let wanted = self.task.desired.borrow_and_update().clone();
+        let Some(steps) = self.engine.plan(wanted, Instant::now()) else { return Next::Stop };
+        self.apply(steps).await.unwrap_or(Next::Stop)
+    }
+}
+
+impl Serving<'_> {
+    async fn apply(&mut self, steps: Vec<Adjustment>) -> Result<Next, ShardGone> {
+        let (shard, volume) = (self.task.cluster.shard.clone(), self.task.volume);
+        for step in steps {
+            match step {
+                Adjustment::SetReplicas(stripe, replicas) => {
+                    if shard.set_replicas(stripe, replicas).await.is_err() {
+                        return Ok(Next::Stop);
+                    }
+                }
+                Adjustment::SetQos(qos) => self.task.set_qos(qos).await?,
+                Adjustment::RetainRelays(nodes) => {
+                    let keep = move |_| async move { shard_exports::retain_relays(volume, &nodes) };
+                    shard.each_with_clients(volume, keep).await?;
+                }
+                Adjustment::HandOver(to) => {
+                    if self.task.hand_over(self.engine.volume.epoch, to).await {
+                        return Ok(Next::Stop);
+                    }
+                    self.task.publish_export(&self.engine);
+                    self.engine.postpone_move(Instant::now());
+                }
+                Adjustment::Grow(size_bytes) => return Ok(self.grow(size_bytes).await),
+            }
+        }
+        Ok(self.engine.move_due().map_or(Next::Idle, Next::by))
+    }
+
+    /// A resize can wait for space indefinitely, so any other work cancels it.
+    async fn grow(&mut self, size_bytes: u64) -> Next {
+        let Self { task, engine, stopped } = self;
+        let (shard, volume) = (task.cluster.shard.clone(), task.volume);
+        let left = engine.move_due().map(|due| due.saturating_duration_since(Instant::now()));
+        let resize = shard.resize(volume, size_bytes / BLOCK_BYTES as u64);
+        let grown = tokio::select! {
+            grown = timeout(left.unwrap_or(Duration::MAX), resize) => grown.ok(),
+            Ok(()) = stopped.changed() => None,
+            Ok(()) = task.desired.changed() => None,
+        };
+        match grown {
+            Some(Ok(())) => {
+                engine.volume.size_bytes = size_bytes;
+                task.publish_export(engine);
+                tracing::info!(%volume, size_bytes, "volume grown");
+                Next::NOW
+            }
+            Some(Err(error)) => {
+                tracing::warn!(%volume, %error, "cannot grow the volume yet");
+                Next::After(RETRY_FIRST)
+            }
+            None => Next::Obsolete,
+        }
+    }
+}
+
+impl AttachmentTask {
+    async fn note_restart(&mut self) {
+        let stripes = self.volume.stripes().collect();
+        let status = self.cluster.shard.status_of(stripes).await.unwrap_or_default();
+        status.volumes.iter().flat_map(|it| &it.stopped).for_each(|it| self.note_stop(it));
+        self.record_event("its engine stopped and is restarting");
+        tracing::warn!(volume = %self.volume, "engine stopped; restarting it with a new epoch");
+    }
+
+    /// Tries to hand the engine over to `to`, and returns whether that succeeded.
+    async fn hand_over(&mut self, epoch: Epoch, to: NodeId) -> bool {
+        let name = name_of(&self.cluster, to);
+        match handover::hand_over(&self.cluster, &self.exports, self.volume, epoch, to).await {
+            Ok(departure) => {
+                tracing::info!(volume = %self.volume, node = name, "engine is moving to another node");
+                if departure == handover::Departure::HandedOver {
+                    self.record_event(&format!(
+                        "its engine is moving to {name}; clients stay connected"
+                    ));
+                }
+                self.detach().await;
+                // The local catalogue already has the change, so the new desired state arrives
+                // soon.
+                let _ = timeout(RETRY_MAX, self.desired.changed()).await;
+                true
+            }
+            Err(reason) => {
+                tracing::warn!(volume = %self.volume, node = name, %reason, "cannot move the engine to another node yet");
+                false
+            }
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Serves iSCSI initiators. Login and discovery run on the control plane, and a session then moves
+//! permanently to its volume's shard.
+
+use crate::{
+    acceptor::Acceptor,
+    admission::{Admission, ClientOrigin},
+    clients::ClientHost,
+    portals, reservations, shard_exports,
+};
+use holdfast_cluster::peer::until_stopped;
+use holdfast_engine::runtime::Shard;
+use holdfast_frontend::{
+    ClientRefusal, Export, Exports,
+    iscsi::{
+        self, CloseReason, Credentials, LoginEnd, NegotiatedSession, SessionEnd, Target, Targets,
+    },
+    scsi::{SharedUnit, Unit, UnitIdentity},
+};
+use holdfast_io::{
+    net::{Address, DetachedStream, Stream},
+    text,
+};
+use holdfast_link::handshakes::HandshakeSlot;
+use holdfast_types::VolumeId;
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::{Path, PathBuf},
+    pin::Pin,
+    rc::Rc,
+    sync::Arc,
+};
+use tokio::runtime::Handle;
+
+/// Reads the initiators' CHAP names and secrets from `file`.
+///
+/// # Errors
+/// The file cannot be read or parsed.
+pub fn credentials(file: &Path) -> Result<Credentials, SecretsError> {
+    let text =
+        text::read_promptly(file).map_err(|error| SecretsError::Read(file.to_owned(), error))?;
+    Credentials::parse(&text).map_err(|error| SecretsError::Parse(file.to_owned(), error))
+}
+
+/// Why the file with the initiators' secrets cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretsError {
+    #[error("cannot read {path}: {1}", path = .0.display())]
+    Read(PathBuf, std::io::Error),
+    #[error("{path}: {1}", path = .0.display())]
+    Parse(PathBuf, iscsi::BadCredentials),
+}
+
+/// One initiator's view of the targets.
+struct InitiatorTargets {
+    admission: Admission,
+    /// The targets that any node of the cluster currently serves.
+    targets: Vec<Target>,
+    /// The targets that this node serves, each with its export name.
+    here: Vec<(String, String)>,
+    group: u16,
+    secrets: Option<PathBuf>,
+    /// Whether this is a non-loopback initiator in a secure cluster without CHAP secrets.
+    lacks_secret: bool,
+}
+
+impl Exports for InitiatorTargets {
+    fn list(&self) -> Vec<Export> {
+        self.admission.list()
+    }
+
+    fn not_found_reason(&self, name: &str) -> String {
+        self.admission.not_found_reason(name)
+    }
+
+    fn admit(&self, export: &Export) -> Option<Result<Export, ClientRefusal>> {
+        self.admission.admit(export)
+    }
+
+    fn decide<'a>(&'a self, export: &'a Export) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+        self.admission.decide(export)
+    }
+}
+
+impl Targets for InitiatorTargets {
+    fn portal_group(&self) -> u16 {
+        self.group
+    }
+
+    fn targets(&self) -> Vec<Target> {
+        self.targets.clone()
+    }
+
+    fn served(&self, target: &str) -> Option<Export> {
+        let (_, volume) = self.here.iter().find(|(name, _)| name == target)?;
+        self.admission.find(volume)
+    }
+
+    fn credentials(&self) -> Result<Option<Credentials>, ClientRefusal> {
+        if self.lacks_secret {
+            return Err(ClientRefusal(
+                "the cluster is secure: initiators beyond loopback need --iscsi-secrets".to_owned(),
+            ));
+        }
+        self.secrets
+            .as_deref()
+            .map(credentials)
+            .transpose()
+            .map_err(|it| ClientRefusal(it.to_string()))
+    }
+}
+
+impl Acceptor {
+    /// Runs an initiator's login, and hands its session to the volume's shard.
+    pub(crate) async fn serve_initiator(
+        self,
+        mut stream: Stream,
+        peer: Address,
+        mut slot: HandshakeSlot,
+    ) {
+        let machine = ClientHost::of(&stream, &peer);
+        let portal_ip = stream.local_ip();
+        let is_unauthenticated = !peer.is_local() && self.iscsi.secrets.is_none();
+        let lacks_secret = is_unauthenticated && self.control.security.gate.is_secure();
+        let peer = peer.to_string();
+        let origin = ClientOrigin { address: peer.clone(), machine };
+
+        let admission = Admission::new(self.control.clone(), slot.ticket(), origin);
+        let login = async {
+            let visible = self.initiator_targets(admission, portal_ip, lacks_secret).await;
+            let negotiated = iscsi::negotiate(&mut stream, &visible).await;
+            (negotiated, visible.admission)
+        };
+        let (negotiated, admission) = tokio::select! {
+            () = until_stopped(self.stopped.clone()) => return,
+            () = slot.lost() => return tracing::debug!(peer, "dropping a slow iSCSI login because other connections are waiting"),
+            done = login => done,
+        };
+        drop(slot);
+        let negotiated = match negotiated {
+            Ok(negotiated) => negotiated,
+            Err(end @ LoginEnd::Refused { .. }) => {
+                return tracing::info!(peer, reason = %end, "iSCSI login refused");
+            }
+            Err(end) => return tracing::debug!(peer, %end, "iSCSI login ended without a session"),
+        };
+        let Some(permit) = admission.into_permit() else { return };
+        let volume = permit.volume;
+        if is_unauthenticated {
+            self.control.security.exposure.track_unauthenticated(&peer, &stream);
+        }
+        let socket = stream.detach();
+        let (cluster, control) = (self.control.cluster.clone(), Handle::current());
+        let removable = self.iscsi.removable;
+        let serving = self.control.cluster.shard.of_stripe(permit.presence.stripe).spawn(
+            move |shard| async move {
+                let make = |target, port, shared| {
+                    let identity = UnitIdentity { volume, target, port, removable };
+                    let unit = Unit::sharing(identity, shard.pool(), shared);
+                    reservations::open(&cluster, control, volume, &unit);
+                    unit
+                };
+                serve_here(&shard, volume, socket, *negotiated, &peer, make).await;
+                drop(permit);
+            },
+        );
+        if serving.await.is_err() {
+            tracing::debug!("the shard stopped before a session reached it");
+        }
+    }
+
+    async fn initiator_targets(
+        &self,
+        admission: Admission,
+        portal_ip: Option<IpAddr>,
+        lacks_secret: bool,
+    ) -> InitiatorTargets {
+        portals::refresh(&self.control.cluster, &self.portals, self.control.cluster.node_ids())
+            .await;
+        let (cluster, catalogue) = (&self.control.cluster, self.control.cluster.catalogue());
+        let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
+        let mut targets: Vec<Target> = attached
+            .map(|volume| portals::target(&self.portals, cluster.me.id, &catalogue, volume))
+            .collect();
+        targets.sort_by(|a, b| a.name.cmp(&b.name));
+        let group = portals::portal_group_tag(&catalogue, cluster.me.id);
+        if let (Some(port), Some(ip)) = (self.portals.own.wildcard_port, portal_ip) {
+            let own = targets.iter_mut().flat_map(|target| &mut target.portals);
+            let address = SocketAddr::new(ip.to_canonical(), port).to_string();
+            own.filter(|portal| portal.group == group)
+                .for_each(|portal| portal.address.clone_from(&address));
+        }
+        let name = |export: Export| {
+            let volume = catalogue.find_volume(&export.name)?;
+            Some((portals::target_name(&catalogue, volume), export.name))
+        };
+        InitiatorTargets {
+            lacks_secret,
+            here: admission.list().into_iter().filter_map(name).collect(),
+            targets,
+            group,
+            secrets: self.iscsi.secrets.clone(),
+            admission,
+        }
+    }
+}
+
+async fn serve_here(
+    shard: &Shard,
+    volume: VolumeId,
+    socket: DetachedStream,
+    negotiated: NegotiatedSession,
+    peer: &str,
+    make: impl FnOnce(String, u16, Arc<SharedUnit>) -> Rc<Unit>,
+) {
+    let unit = |shared| make(negotiated.target.name.clone(), negotiated.group, shared);
+    let Some(target) = shard_exports::iscsi_target(volume, unit) else {
+        return tracing::debug!(peer, %volume, "volume was detached during a login");
+    };
+    let stream = match socket.attach() {
+        Ok(stream) => stream,
+        Err(error) => return tracing::warn!(peer, %error, "cannot serve a session"),
+    };
+    let initiator = negotiated.identity.initiator.clone();
+    tracing::debug!(peer, initiator, %volume, "initiator logged in");
+    let end = iscsi::serve(stream, negotiated, &target, shard.pool()).await;
+    match end {
+        SessionEnd::Closed(CloseReason::Vanished | CloseReason::Stalled)
+        | SessionEnd::Silent
+        | SessionEnd::Violation(_) => {
+            tracing::warn!(peer, initiator, %volume, reason = %end, "iSCSI session terminated");
+        }
+        _ => tracing::debug!(peer, initiator, %volume, reason = %end, "iSCSI session ended"),
+    }
+}

@@ -1,0 +1,25 @@
+//! Serves a node's attached volumes. [`attachments`] runs their engines, and the other modules admit
+//! clients over NBD, iSCSI and NVMe/TCP, with their exports, relays and persistent reservations.
+
+#![allow(missing_docs)]
+
+pub mod acceptor;
+pub mod admission;
+pub mod attach_failures;
+pub mod attachments;
+pub mod client_limits;
+pub mod clients;
+pub mod connection_limiter;
+pub mod export_name;
+pub mod exports;
+pub mod handover;
+mod io_timeout;
+pub mod iscsi_sessions;
+pub mod nvme_controllers;
+pub mod nvme_paths;
+pub mod partition_check;
+pub mod portals;
+pub mod relay;
+pub mod reservations;
+pub mod shard_exports;
+pub mod unavailability;

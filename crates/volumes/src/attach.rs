@@ -1,0 +1,253 @@
+//! Attaches and detaches volumes: proposes the change, then waits for it to take effect.
+
+pub(crate) mod plan;
+pub(crate) mod read_only;
+pub(crate) mod refusal;
+
+use crate::moves;
+use holdfast_api::types::{AttachVolume, ErrorBody, ErrorCode, Expect};
+use holdfast_cluster::{
+    Cluster, Fitness, PROPOSE_MAX, REPORT_MAX, Scope,
+    api::{errors, preconditions},
+    name_of,
+    peer::PeerQuery,
+    runner::Retry,
+};
+use holdfast_meta::{Command, CommandOutcome, FeatureLevel, Volume};
+use holdfast_types::NodeId;
+use plan::{Progress, Wanted};
+use read_only::ReadOnlyOutcome;
+use refusal::Refusal;
+use std::{collections::BTreeSet, time::Duration};
+
+/// The timeout for an attach. It allows for an old lease to expire, a recovery and one retry.
+const ATTACH_MAX: Duration = Duration::from_secs(60);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const JOINING_POLL: Duration = Duration::from_millis(5);
+/// The timeout for an engine to complete its in-flight requests and stop.
+const DETACH_MAX: Duration = Duration::from_secs(20);
+
+/// Proposes an attachment without waiting for the volume to be served. Returns the chosen node and
+/// the updated volume, whose epoch is a lower bound for that of the new engine.
+pub async fn propose(
+    cluster: &Cluster,
+    volume: &Volume,
+    expect: &Expect,
+    attach: &AttachVolume,
+) -> Result<(NodeId, Volume), ErrorBody> {
+    let wanted = resolve(cluster, volume, attach).await?;
+    // Below level 2, attachments have no numbers, and commands have no preconditions.
+    let has_conditions = !Expect { if_id: None, ..expect.clone() }.is_empty();
+    let is_numbered =
+        has_conditions || cluster.meta.require_level(FeatureLevel::V2, PROPOSE_MAX).await.is_ok();
+    let command = plan::exclusive(&cluster.catalogue(), volume, wanted, is_numbered)?;
+    if !plan::is_repetition(&cluster.catalogue(), volume, &command) {
+        Box::pin(moves::check_takeover(cluster, volume, (wanted.user, wanted.engine))).await?;
+    }
+    Ok((wanted.user, changed(cluster, volume, expect, command).await?))
+}
+
+async fn resolve(
+    cluster: &Cluster,
+    volume: &Volume,
+    attach: &AttachVolume,
+) -> Result<Wanted, ErrorBody> {
+    let user = errors::node(cluster, attach.node.as_deref())?;
+    let engine = engine_node(cluster, volume, user).await?;
+    Ok(Wanted { user, engine, read_only: attach.read_only })
+}
+
+/// Proposes a change other than a deletion, and returns the updated volume.
+async fn changed(
+    cluster: &Cluster,
+    volume: &Volume,
+    expect: &Expect,
+    change: Command,
+) -> Result<Volume, ErrorBody> {
+    match preconditions::propose(cluster, volume, expect, change.clone()).await? {
+        CommandOutcome::Volume(changed) => {
+            Ok(Volume { stripes: volume.stripes.clone(), ..changed.into() })
+        }
+        other => {
+            let message = format!("the metadata group answered {change:?} with {other:?}");
+            Err(ErrorBody::new(
+                ErrorCode::Internal,
+                message,
+                "check that all nodes run the same release",
+            ))
+        }
+    }
+}
+
+/// Attaches a volume; returns when it is served.
+pub async fn attach(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+    attach: AttachVolume,
+) -> Result<Option<String>, ErrorBody> {
+    let volume = preconditions::volume(cluster, name, expect).await?;
+    if attach.read_only {
+        let node = errors::node(cluster, attach.node.as_deref())?;
+        if let ReadOnlyOutcome::Served(notice) =
+            read_only::attach(cluster, &volume, expect, node).await?
+        {
+            return Ok(notice);
+        }
+    }
+    let (node, attached) = propose(cluster, &volume, expect, &attach).await?;
+    served(cluster, &attached, node, attach.read_only).await.map(|()| None)
+}
+
+/// Adds a node to a volume's shared attachment, and waits until the volume is served.
+pub async fn attach_shared(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+    with: AttachVolume,
+) -> Result<(), ErrorBody> {
+    let volume = preconditions::volume(cluster, name, expect).await?;
+    let wanted = resolve(cluster, &volume, &with).await?;
+    let command = plan::shared(&cluster.catalogue(), &volume, wanted)?;
+    moves::check_new_user(cluster, &volume, wanted.user).await?;
+    let shared = changed(cluster, &volume, expect, command).await?;
+    served(cluster, &shared, wanted.user, wanted.read_only).await
+}
+
+/// Releases a node's attachment without contacting that node, which the next engine fences anyway.
+/// If other nodes still use the volume, this waits until the engine has left the released node.
+pub async fn release(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+    node: &str,
+) -> Result<Option<String>, ErrorBody> {
+    let volume = preconditions::volume(cluster, name, expect).await?;
+    let node = errors::node(cluster, Some(node))?;
+    let before = cluster.catalogue();
+    if volume.readers.contains(&node) {
+        preconditions::compare(cluster, &volume, expect)?;
+        return read_only::end(cluster, &volume, node).await.map(|()| None);
+    }
+    changed(cluster, &volume, expect, Command::Release { volume: volume.id, node }).await?;
+    if let Some(at) = volume.attached.filter(|_| before.is_restricted(node)) {
+        // The engine's node closes the connections. If this query fails, it does so later.
+        let _ = cluster.query(at.node, PeerQuery::CatchUp, REPORT_MAX).await;
+    }
+    let has_left = || async {
+        let catalogue = cluster.catalogue();
+        let at = catalogue.volume(volume.id).and_then(|now| now.attached).map(|it| it.node);
+        (catalogue.moves_to(volume.id).is_none() || at != Some(node)).then_some(())
+    };
+    let left = Retry::every(POLL_INTERVAL).within(DETACH_MAX).until(has_left).await;
+    left.ok_or_else(|| Refusal::EngineStays {
+        volume: name.to_owned(),
+        node: name_of(cluster, node),
+    })?;
+    let had_none = !before.users(&volume).contains_key(&node);
+    Ok(had_none.then(|| format!("volume {name} was not attached to {}", name_of(cluster, node))))
+}
+
+/// Waits until a volume that was just attached to `node` is served.
+pub(crate) async fn served(
+    cluster: &Cluster,
+    volume: &Volume,
+    node: NodeId,
+    read_only: bool,
+) -> Result<(), ErrorBody> {
+    let mut cause = "its node has not started attaching it yet".to_owned();
+    let mut waiting = Retry::every(POLL_INTERVAL).within(ATTACH_MAX).pausing_first();
+    let mut joining = None;
+    loop {
+        // During the wait, the engine may move, or another request may change the attachment.
+        let catalogue = cluster.catalogue();
+        let engine = plan::engine_of(&catalogue, volume.id, node)?;
+        let node = name_of(cluster, engine);
+        let progress = match cluster.volume_report(engine, volume.id).await {
+            Ok(report) => plan::progress(&catalogue, volume, read_only, &report),
+            Err(error) => Progress::Waiting(Some(format!("node {node} does not answer: {error}"))),
+        };
+        match progress {
+            Progress::Served => return Ok(()),
+            Progress::Joining(limit) => {
+                let begin = || Retry::every(JOINING_POLL).within(limit).pausing_first();
+                if !joining.get_or_insert_with(begin).next().await {
+                    return Ok(());
+                }
+            }
+            Progress::Waiting(newer) => {
+                cause = newer.unwrap_or(cause);
+                if !waiting.next().await {
+                    return Err(
+                        Refusal::NotServed { volume: volume.name.clone(), node, cause }.into()
+                    );
+                }
+            }
+        }
+    }
+}
+
+/// Detaches a volume and waits for its engine to stop. Returns a notice if the stop is not
+/// confirmed in time.
+pub async fn detach(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+) -> Result<Option<String>, ErrorBody> {
+    let volume = preconditions::volume(cluster, name, expect).await?;
+    let detach = Command::Detach { volume: volume.id };
+    let (now, epoch) = match preconditions::propose(cluster, &volume, expect, detach).await? {
+        CommandOutcome::Volume(now) => (now.attached, now.epoch),
+        _ => (None, volume.epoch),
+    };
+    if let Some(now) = now {
+        let node = name_of(cluster, now.node);
+        let number = expect.if_attachment.unwrap_or_default();
+        return Ok(Some(format!(
+            "attachment {number} is over already; a later attachment holds the volume on node {node}"
+        )));
+    }
+    let Some(attached) = volume.attached else {
+        return Ok(Some(format!("volume {name} was not attached")));
+    };
+    let has_stopped = || async {
+        let report = cluster.volume_report(attached.node, volume.id).await.ok()?;
+        plan::has_stopped(&report, volume.id, epoch).then_some(())
+    };
+    let stopped = Retry::every(POLL_INTERVAL).within(DETACH_MAX).until(has_stopped).await;
+    Ok(stopped.is_none().then(|| {
+        format!(
+            "node {} has not confirmed that it stopped serving {name}; if it is partitioned or its \
+             metadata store hangs, it may keep serving until it learns of the detach or the volume \
+             is attached elsewhere",
+            name_of(cluster, attached.node)
+        )
+    }))
+}
+
+/// Chooses the node that runs the engine when a volume is attached to `user`, and checks that it has
+/// the volume's key. Only a restricted node does not run the engine itself.
+pub async fn engine_node(
+    cluster: &Cluster,
+    volume: &Volume,
+    user: NodeId,
+) -> Result<NodeId, ErrorBody> {
+    let catalogue = cluster.catalogue();
+    if !catalogue.is_restricted(user) {
+        return errors::check_key(cluster, user, volume).await.map(|()| user);
+    }
+    let hosts: BTreeSet<NodeId> = volume.voters().map(|copy| copy.node).collect();
+    let answers = cluster.reports(&Scope::disks(hosts.clone())).await;
+    let mut nodes: Vec<NodeId> = hosts.into_iter().filter(|it| answers.contains_key(it)).collect();
+    let hosts = Box::pin(cluster.engine_hosts(nodes.clone())).await;
+    let is_unfit = |node| hosts.fitness(&catalogue, volume.id, node) == Fitness::Unfit;
+    plan::rank_hosts(&catalogue, volume, &mut nodes, is_unfit);
+    let mut failure = refusal::Refusal::NoHost(volume.name.clone()).into();
+    for node in nodes {
+        match errors::check_key(cluster, node, volume).await {
+            Ok(()) => return Ok(node),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}

@@ -1,0 +1,68 @@
+//! Proposes the creation of a volume.
+
+use holdfast_api::types::ErrorBody;
+use holdfast_cluster::{Cluster, PROPOSE_MAX, api::errors};
+use holdfast_meta::{Command, Creation, ProposeError};
+use holdfast_types::{Backoff, VolumeId};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The first delay before repeating a proposal that the metadata group did not answer.
+const RETRY_FIRST: Duration = Duration::from_millis(100);
+/// The maximum delay, which is short because the volume waits for the answer.
+const RETRY_MAX: Duration = Duration::from_millis(200);
+
+/// Creates a volume with its settings. An older feature level needs several entries for that, so a task
+/// proposes them, which continues if the client disconnects.
+pub async fn propose(
+    cluster: &Cluster,
+    new: Creation,
+    has_default_count: bool,
+) -> Result<(), ErrorBody> {
+    let id = new.volume.id;
+    let (create, further) = new.lower(cluster.meta.feature_level(), has_default_count);
+    if let Some(level) = further.iter().map(Command::minimum_level).max() {
+        errors::require_level(cluster, level).await?;
+    }
+    let proposer = cluster.clone();
+    let created = tokio::spawn(async move {
+        claim_and_create(&proposer, id, create).await?;
+        Ok(tokio::spawn(propose_all(proposer, further)))
+    });
+    let created = created.await.unwrap_or(Err(ProposeError::Unknown));
+    let completion = created.map_err(|error| errors::refused(cluster, error))?;
+    let completed = timeout(PROPOSE_MAX, completion).await.ok().and_then(Result::ok);
+    completed.unwrap_or(Err(ProposeError::Unknown)).map_err(|error| ErrorBody {
+        remedy: "the volume exists, but may lack replicas or settings; check it with \
+                 `holdfast volume show`"
+            .to_owned(),
+        ..errors::refused(cluster, error)
+    })
+}
+
+async fn claim_and_create(
+    cluster: &Cluster,
+    id: VolumeId,
+    create: Command,
+) -> Result<(), ProposeError> {
+    let claims = cluster.claim_for(id, &create).await?;
+    let created = cluster.propose(create).await;
+    if created.is_err() {
+        claims.release(cluster).await;
+    }
+    created.map(drop)
+}
+
+/// Repeats each command until the metadata group has decided it.
+async fn propose_all(cluster: Cluster, commands: Vec<Command>) -> Result<(), ProposeError> {
+    for command in commands {
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        while let Err(error) = cluster.propose(command.clone()).await {
+            if !matches!(error, ProposeError::Unavailable(_) | ProposeError::Unknown) {
+                return Err(error);
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+    Ok(())
+}

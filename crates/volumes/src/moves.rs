@@ -1,0 +1,109 @@
+//! Moves engines between nodes while clients stay connected, and starts and ends relays.
+
+mod observe;
+mod plan;
+
+use crate::attach::read_only;
+use holdfast_api::types::{ErrorBody, Expect, MoveVolume, RelayVolume};
+use holdfast_cluster::{
+    Cluster,
+    api::{errors, preconditions},
+    runner::Retry,
+};
+use holdfast_meta::{Command, CommandOutcome, Volume};
+use holdfast_types::NodeId;
+use std::time::Duration;
+
+/// The timeout for an engine move. The old node must first complete its in-flight requests, and
+/// retries a failed handover with a backoff that starts at two seconds.
+const MOVE_MAX: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Moves a volume's engine to another node, and waits until it serves there.
+pub async fn move_engine(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+    wanted: MoveVolume,
+) -> Result<(), ErrorBody> {
+    let volume = preconditions::volume(cluster, name, expect).await?;
+    let to = errors::node(cluster, Some(&wanted.node))?;
+    errors::check_key(cluster, to, &volume).await?;
+    observe::check(cluster, &volume, plan::needs_of_move(&cluster.catalogue(), &volume, to))
+        .await?;
+    let command = Command::MoveEngine { volume: volume.id, to };
+    preconditions::propose(cluster, &volume, expect, command).await?;
+    let mut retry = Retry::every(POLL_INTERVAL).within(MOVE_MAX);
+    while retry.next().await {
+        if plan::has_arrived(&cluster.catalogue(), volume.id, to)?
+            && observe::serves(cluster, to, &volume).await
+        {
+            return Ok(());
+        }
+    }
+    let delay = Box::pin(observe::delay(cluster, &volume, to)).await;
+    if let Some(command) = plan::withdrawal(&cluster.catalogue(), &volume, to, &delay)
+        && let Ok(CommandOutcome::Volume(now)) = cluster.propose(command).await
+        && now.attached.is_some_and(|it| it.node == to)
+    {
+        // The handover came first, so the withdrawal would move the engine back.
+        let _ = cluster.propose(Command::MoveEngine { volume: volume.id, to }).await;
+    }
+    Err(plan::timed_out(&cluster.catalogue(), &volume, to, &delay).into())
+}
+
+/// Refuses to take a volume from an engine that serves it for a node that could not. Any node may
+/// take a volume that is not being served.
+pub(crate) async fn check_takeover(
+    cluster: &Cluster,
+    volume: &Volume,
+    (user, engine): (NodeId, NodeId),
+) -> Result<(), ErrorBody> {
+    let needs = plan::needs_of_takeover(volume, user, engine);
+    match Box::pin(observe::check(cluster, volume, needs)).await {
+        Err(refusal) if observe::is_served(cluster, volume).await => Err(refusal.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a further node for an attached volume if it or the engine's node would not admit its clients.
+pub(crate) async fn check_new_user(
+    cluster: &Cluster,
+    volume: &Volume,
+    node: NodeId,
+) -> Result<(), ErrorBody> {
+    let needs = plan::needs_of_new_user(&cluster.catalogue(), volume, node);
+    Ok(Box::pin(observe::check(cluster, volume, needs)).await?)
+}
+
+/// Starts or ends a relay. Returns a notice if there was none to end.
+pub async fn relay(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+    wanted: RelayVolume,
+) -> Result<Option<String>, ErrorBody> {
+    let volume = preconditions::volume(cluster, name, expect).await?;
+    let node = errors::node(cluster, Some(&wanted.node))?;
+    if !wanted.relays && volume.readers.contains(&node) {
+        preconditions::compare(cluster, &volume, expect)?;
+        return read_only::end(cluster, &volume, node).await.map(|()| None);
+    }
+    if wanted.relays {
+        check_new_user(cluster, &volume, node).await?;
+    }
+    set_relay(cluster, &volume, expect, node, wanted.relays).await?;
+    let had_none = !wanted.relays && volume.serving_nodes().all(|at| at != node);
+    Ok(had_none.then(|| format!("node {} was not relaying volume {name}", wanted.node)))
+}
+
+pub(crate) async fn set_relay(
+    cluster: &Cluster,
+    volume: &Volume,
+    expect: &Expect,
+    node: NodeId,
+    relays: bool,
+) -> Result<(), ErrorBody> {
+    let command = Command::Relay { volume: volume.id, node, relays };
+    preconditions::propose(cluster, volume, expect, command).await.map(drop)
+}

@@ -1,0 +1,79 @@
+//! Lists and adopts orphans: volumes that have replicas on disk but are missing from the catalogue.
+//! Either the catalogue has lost their creation, or a restored disk their deletion.
+
+mod plan;
+
+use holdfast_api::types::{ErrorBody, StrayVolume};
+use holdfast_cluster::{
+    Cluster,
+    api::errors,
+    name_of,
+    peer::{OrphanReplica, PeerQuery, PeerResponse},
+};
+use holdfast_local::clock::now_ms;
+use holdfast_types::{BLOCK_BYTES, NodeId, VolumeId};
+use plan::{OrphansByVolume, Refusal};
+use std::{collections::BTreeSet, time::Duration};
+
+const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Collects the orphaned replicas of all reachable nodes.
+async fn collect(cluster: &Cluster) -> OrphansByVolume {
+    let nodes = cluster.catalogue().storage_nodes().map(|node| node.id).collect();
+    let mut found = OrphansByVolume::new();
+    for (node, answer) in cluster.query_each(nodes, PeerQuery::Orphans, QUERY_TIMEOUT).await {
+        // Earlier releases do not support this query.
+        if let Ok(PeerResponse::Orphans(orphans)) = answer {
+            for orphan in orphans {
+                found.entry(orphan.label.volume.volume()).or_default().push((node, orphan));
+            }
+        }
+    }
+    for orphans in found.values_mut() {
+        // Within each stripe, the replica with the most recent label comes first.
+        orphans.sort_by_key(|(node, OrphanReplica { label: report, .. })| {
+            let rank = report.replica_label.as_ref().map(|replica_label| replica_label.rank());
+            (report.volume, std::cmp::Reverse((rank, report.promised)), *node)
+        });
+    }
+    found
+}
+
+pub async fn list(cluster: &Cluster) -> Vec<StrayVolume> {
+    let shown = |(id, orphans): (VolumeId, Vec<(NodeId, OrphanReplica)>)| {
+        let best = orphans.first().map(|(_, orphan)| &orphan.label);
+        let replica_label = best.and_then(|report| report.replica_label.as_ref());
+        let logged = best.map_or(0, |report| report.blocks * BLOCK_BYTES as u64);
+        let (mut nodes, mut seen) =
+            (Vec::from_iter(orphans.iter().map(|(node, _)| *node)), BTreeSet::new());
+        nodes.retain(|node| seen.insert(*node));
+        StrayVolume {
+            id: id.to_string(),
+            name: replica_label.map(|replica_label| replica_label.name.to_string()),
+            size_bytes: replica_label
+                .map_or(logged, |replica_label| replica_label.size_bytes.max(logged)),
+            replicas: replica_label.map(|replica_label| replica_label.replicas),
+            nodes: nodes.into_iter().map(|node| name_of(cluster, node)).collect(),
+        }
+    };
+    collect(cluster).await.into_iter().map(shown).collect()
+}
+
+/// Adopts an orphan by its id, or by its name if that is unique. Returns the adopted volume's name.
+pub async fn adopt(cluster: &Cluster, which: &str) -> Result<String, ErrorBody> {
+    // The barrier keeps a volume that was just adopted from still appearing as an orphan.
+    errors::catch_up(cluster).await?;
+    let orphans = collect(cluster).await;
+    let plan = plan::adoption(&cluster.catalogue(), orphans, which, (cluster.last_gap(), now_ms()));
+    let (id, commands) = plan.map_err(|it| it.into_error(cluster))?;
+    for command in commands {
+        cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+    }
+    errors::catch_up(cluster).await?;
+    let deleted = || Refusal::Deleted(which.to_owned()).into_error(cluster);
+    let volume = cluster.volume(id).ok_or_else(deleted)?;
+    cluster
+        .events
+        .record(format!("volume {}: adopted from the replicas found on disks", volume.name));
+    Ok(volume.shown_name())
+}
