@@ -1,7 +1,10 @@
 //! A restricted node (ADR 0115). It offers the Unix sockets of a node to its machine, and forwards
 //! their connections to storage nodes. It runs no other part of the daemon.
 
-#![allow(missing_docs)]
+#![allow(
+    missing_docs,
+    reason = "only the daemon uses this crate, and a comment must add to the name"
+)]
 
 mod detour;
 mod identity;

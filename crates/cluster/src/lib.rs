@@ -4,7 +4,10 @@
 //! The modules are layers, and each imports only from those before it: `uri`, `ready`, `peer`, `member`,
 //! `changes`, `security`, `api`.
 
-#![allow(missing_docs)]
+#![allow(
+    missing_docs,
+    reason = "only the daemon uses this crate, and a comment must add to the name"
+)]
 
 pub mod api;
 pub mod changes;

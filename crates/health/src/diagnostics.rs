@@ -139,8 +139,8 @@ impl Diagnostics {
 
     fn disk_paces(&self) -> Vec<(holdfast_types::DriveId, holdfast_cluster::peer::DiskPace)> {
         let mut paces = self.paces.report();
-        for (disk, pace) in &mut paces {
-            pace.is_hung |= pace.recent_us.is_none() && self.disks.is_check_overdue(*disk);
+        for (drive, pace) in &mut paces {
+            pace.is_hung |= pace.recent_us.is_none() && self.disks.is_check_overdue(*drive);
         }
         paces
     }

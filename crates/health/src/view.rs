@@ -203,9 +203,9 @@ impl ClusterView {
         all
     }
 
-    fn disk(&self, disk: &Drive) -> DiskStatus {
-        let report = self.report(disk.node);
-        let live = report.and_then(|report| report.drive(disk.id));
+    fn disk(&self, drive: &Drive) -> DiskStatus {
+        let report = self.report(drive.node);
+        let live = report.and_then(|report| report.drive(drive.id));
         let live = live.as_ref();
 
         let missing = report.is_some() && live.is_none();
@@ -213,42 +213,42 @@ impl ClusterView {
         // disk never confirms a deletion.
         let works = live.is_some_and(|live| live.failure.is_none());
         let undeleted =
-            self.catalogue.dropped().filter(|gone| works && gone.copy.disk.drive() == disk.id);
+            self.catalogue.dropped().filter(|gone| works && gone.copy.disk.drive() == drive.id);
         DiskStatus {
-            id: disk.id.to_string(),
-            node: self.name(disk.node),
-            path: disk.path.clone(),
-            capacity_bytes: disk.capacity_bytes,
-            replicas: (self.catalogue.drive_replicas(disk.id) + undeleted.count()) as u64,
+            id: drive.id.to_string(),
+            node: self.name(drive.node),
+            path: drive.path.clone(),
+            capacity_bytes: drive.capacity_bytes,
+            replicas: (self.catalogue.drive_replicas(drive.id) + undeleted.count()) as u64,
             backend: live.map(|live| live.backend.clone()),
             free_bytes: live.map(|live| live.free_bytes),
-            available_bytes: self.spaces.get(&disk.id).map(|space| space.free_bytes),
-            used_bytes: self.spaces.get(&disk.id).map(|space| space.used_bytes),
-            other_bytes: self.spaces.get(&disk.id).map(|it| it.other_bytes(disk.capacity_bytes)),
+            available_bytes: self.spaces.get(&drive.id).map(|space| space.free_bytes),
+            used_bytes: self.spaces.get(&drive.id).map(|space| space.used_bytes),
+            other_bytes: self.spaces.get(&drive.id).map(|it| it.other_bytes(drive.capacity_bytes)),
             wal_free_bytes: live.map(|live| live.wal_free_bytes),
             failure: match live {
                 Some(live) => live.failure.clone(),
                 None if missing => report
-                    .and_then(|report| report.failure_of_open_part(disk.id))
-                    .or_else(|| Some(self.why_missing(disk))),
+                    .and_then(|report| report.failure_of_open_part(drive.id))
+                    .or_else(|| Some(self.why_missing(drive))),
                 None => None,
             },
             recovery: live.map(|live| live.recovery.clone().into()),
-            tags: self.tags(TagOwner::Disk(disk.id)),
-            used_percent: self.spaces.get(&disk.id).map(|space| space.space().percent()),
-            fullness: match self.catalogue.drive_fullness(disk.id) {
+            tags: self.tags(TagOwner::Disk(drive.id)),
+            used_percent: self.spaces.get(&drive.id).map(|space| space.space().percent()),
+            fullness: match self.catalogue.drive_fullness(drive.id) {
                 Fullness::Normal => DiskFullness::Room,
                 Fullness::Nearly => DiskFullness::NearlyFull,
                 Fullness::Full => DiskFullness::Full,
             },
-            limits: Some(self.limits(disk.id)),
-            draining: disk.draining,
-            snapshot_bytes: self.snapshot_bytes.get(&disk.id).copied(),
-            trash_bytes: self.trash_bytes.get(&disk.id).copied(),
-            reserved_bytes: Some(self.catalogue.reserved_bytes(disk.id)).filter(|it| *it > 0),
-            provisionable_bytes: self.catalogue.provisionable_bytes(disk),
-            space_warning: self.space_warning(disk),
-            shards: disk.id.is_divided().then(|| disk.id.parts().len() as u8),
+            limits: Some(self.limits(drive.id)),
+            draining: drive.draining,
+            snapshot_bytes: self.snapshot_bytes.get(&drive.id).copied(),
+            trash_bytes: self.trash_bytes.get(&drive.id).copied(),
+            reserved_bytes: Some(self.catalogue.reserved_bytes(drive.id)).filter(|it| *it > 0),
+            provisionable_bytes: self.catalogue.provisionable_bytes(drive),
+            space_warning: self.space_warning(drive),
+            shards: drive.id.is_divided().then(|| drive.id.parts().len() as u8),
         }
     }
 
@@ -262,25 +262,25 @@ impl ClusterView {
     }
 
     /// Warns if snapshots are filling a disk.
-    fn space_warning(&self, disk: &Drive) -> Option<String> {
-        let space = self.spaces.get(&disk.id)?.space();
+    fn space_warning(&self, drive: &Drive) -> Option<String> {
+        let space = self.spaces.get(&drive.id)?.space();
         let snapshot_bytes =
-            self.snapshot_bytes.get(&disk.id).filter(|_| self.is_short(disk.id))?;
+            self.snapshot_bytes.get(&drive.id).filter(|_| self.is_short(drive.id))?;
         blame_snapshots(space.used_bytes, *snapshot_bytes)
     }
 
     /// Explains why a disk is not open. Only its own node knows the cause, and records it as an
     /// event.
-    fn why_missing(&self, disk: &Drive) -> String {
-        let mut here = self.unopened.iter().filter(|_| disk.node == self.me.id);
-        match here.find(|unopened| unopened.config.path.as_os_str() == &*disk.path) {
+    fn why_missing(&self, drive: &Drive) -> String {
+        let mut here = self.unopened.iter().filter(|_| drive.node == self.me.id);
+        match here.find(|unopened| unopened.config.path.as_os_str() == &*drive.path) {
             Some(unopened) => unopened.cause.clone(),
             None => "its node has not opened the disk; see `holdfast events`".to_owned(),
         }
     }
 
-    fn limits(&self, disk: DriveId) -> DiskLimits {
-        let own = self.catalogue.fill_limits(disk);
+    fn limits(&self, drive: DriveId) -> DiskLimits {
+        let own = self.catalogue.fill_limits(drive);
         let FillLimits { nearly_full, full } = own.unwrap_or(self.fill_limits);
         DiskLimits { nearly_full, full, own: own.is_some() }
     }
@@ -493,8 +493,8 @@ impl ClusterView {
                 Some(space.replicas[at.ok()?].1)
             }),
             moves_to: self.catalogue.replica_move(copy.replica).and_then(|wanted| {
-                let disk = self.catalogue.drive(wanted.to.drive())?;
-                Some(self.name(disk.node))
+                let drive = self.catalogue.drive(wanted.to.drive())?;
+                Some(self.name(drive.node))
             }),
         }
     }

@@ -72,12 +72,12 @@ fn announce(config: &DiskConfig, id: DriveId) {
 
 /// Returns an error message suffix with the fingerprint of another cluster's disk. It is
 /// empty unless the disk is a block device whose first superblock names it.
-pub fn overwrite_hint(path: &Path, disk: DriveId) -> String {
+pub fn overwrite_hint(path: &Path, drive: DriveId) -> String {
     let device = device_instance(path);
     if device == DeviceInstance::default() || drive_without_first_part(path).is_some() {
         return String::new();
     }
-    let fingerprint = Fingerprint::of_id(disk.to_bytes(), device);
+    let fingerprint = Fingerprint::of_id(drive.to_bytes(), device);
     format!(
         ". It may hold the only copy of a volume, so it is destroyed only with --overwrite {fingerprint}"
     )

@@ -229,7 +229,7 @@ pub fn open(
     };
     let (mut disk_store, recovery) = opened.map_err(unusable)?;
     if inventory.has_original(disk_store.disk_id().drive(), drive) {
-        return Err(NodeError::DuplicateDisk { path, disk: disk_store.disk_id().drive() });
+        return Err(NodeError::DuplicateDisk { path, drive: disk_store.disk_id().drive() });
     }
     drive.parts.set_underlying_bytes(extent.free_bytes);
     drive.parts.join(&mut disk_store);

@@ -192,14 +192,14 @@ pub enum NodeError {
     },
     /// The path is blank, but previously held a disk that may return.
     #[error(
-        "{} is blank, and disk {disk} of this node was there; mount or reconnect that disk, or give its new path (--disk); `holdfast disk add` formats a replacement",
+        "{} is blank, and disk {drive} of this node was there; mount or reconnect that disk, or give its new path (--disk); `holdfast disk add` formats a replacement",
         path.display()
     )]
     BlankDisk {
         /// The directory or device.
         path: PathBuf,
         /// The disk that was last opened at this path.
-        disk: DriveId,
+        drive: DriveId,
     },
     /// The node had a disk at this path, which now holds no Holdfast superblock.
     #[error("the disk that was at {} is no longer there; mount or reconnect it, or give its new path (--disk); `holdfast disk add` formats a replacement", path.display())]
@@ -208,12 +208,12 @@ pub enum NodeError {
         path: PathBuf,
     },
     /// Two paths lead to the same disk, or to a disk and its clone.
-    #[error("{} holds disk {disk}, which this node already uses under another path; name each disk once, and no copy of it", path.display())]
+    #[error("{} holds disk {drive}, which this node already uses under another path; name each disk once, and no copy of it", path.display())]
     DuplicateDisk {
         /// The second path.
         path: PathBuf,
         /// The disk id found at both paths.
-        disk: DriveId,
+        drive: DriveId,
     },
     /// The directory for the write-ahead logs cannot be read.
     #[error("cannot use {} for the log: {source}; mount or create that directory (--wal-disk)", path.display())]

@@ -52,7 +52,7 @@ impl KnownDisks {
             return Err(NodeError::NotMounted { path, missing });
         }
         match self.at(&path) {
-            Some(disk) => Err(NodeError::BlankDisk { path, disk }),
+            Some(drive) => Err(NodeError::BlankDisk { path, drive }),
             None => Ok(()),
         }
     }
@@ -72,13 +72,13 @@ impl KnownDisks {
     /// blocks.
     pub fn record(&self, disks: impl IntoIterator<Item = (PathBuf, DriveId)>) -> io::Result<()> {
         self.change(|held| {
-            for (path, disk) in disks {
+            for (path, drive) in disks {
                 if path.is_dir() {
                     mounts::mark(&path);
                 }
                 let line = path.to_str().is_some_and(|path| !path.contains('\n'));
                 if let (true, Ok(path)) = (line, absolute(&path)) {
-                    held.insert(path, disk);
+                    held.insert(path, drive);
                 }
             }
         })
@@ -136,7 +136,7 @@ fn is_blank(path: &Path) -> bool {
 }
 
 fn serialize(disks: &BTreeMap<PathBuf, DriveId>) -> String {
-    let lines = disks.iter().map(|(path, disk)| format!("{disk} {}\n", path.display()));
+    let lines = disks.iter().map(|(path, drive)| format!("{drive} {}\n", path.display()));
     format!("{FIRST_LINE}\n{}", lines.collect::<String>())
 }
 

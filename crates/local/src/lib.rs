@@ -1,6 +1,9 @@
 //! What a node has on its own machine: its configuration, its data directory and its disks.
 
-#![allow(missing_docs)]
+#![allow(
+    missing_docs,
+    reason = "only the daemon uses this crate, and a comment must add to the name"
+)]
 
 pub mod added_disks;
 pub mod catalogue_backups;

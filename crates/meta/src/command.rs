@@ -52,7 +52,7 @@ pub enum Command {
     /// abandoned.
     RemoveDisk {
         /// The disk to remove.
-        disk: DriveId,
+        drive: DriveId,
     },
     /// Adds a volume with its stripes, its source and its settings.
     CreateVolume(Box<crate::Creation>),
@@ -301,7 +301,7 @@ pub enum Command {
     /// Sets or clears a disk's own fill limits.
     SetFillLimits {
         /// The disk that the limits apply to.
-        disk: DriveId,
+        drive: DriveId,
         /// The limits, or `None` to use the configured ones.
         limits: Option<FillLimits>,
     },
@@ -342,7 +342,7 @@ pub enum Command {
     /// replicas move.
     DrainDisk {
         /// The disk to empty.
-        disk: DriveId,
+        drive: DriveId,
         /// `false` cancels the drain.
         draining: bool,
     },

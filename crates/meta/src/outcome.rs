@@ -84,10 +84,10 @@ pub enum Rejected {
     #[error("there is no disk {0}; see `holdfast disk list`")]
     NoDisk(DriveId),
     /// The disk belongs to another node.
-    #[error("disk {disk} belongs to node {node}; remove it there first")]
+    #[error("disk {drive} belongs to node {node}; remove it there first")]
     DiskElsewhere {
         /// The disk named in the command.
-        disk: DriveId,
+        drive: DriveId,
         /// The node that owns the disk.
         node: NodeId,
     },

@@ -139,8 +139,8 @@ pub fn catalogue_from_labels(
         let member = ReplicaMember { replica: reported.replica, node, disk, ready: true };
         let (boxed, floor) = (Box::new(reported.clone()), Epoch::ZERO);
         catalogue.apply(&Command::Adopt { report: boxed, member, floor })?;
-        for stripe in reported.volume.volume().stripes() {
-            if catalogue.stripe(stripe).is_none() && all.iter().all(|(_, it)| it.volume != stripe) {
+        for stripe in reported.stripe.volume().stripes() {
+            if catalogue.stripe(stripe).is_none() && all.iter().all(|(_, it)| it.stripe != stripe) {
                 let (report, member) = reported.placeholder(stripe, member);
                 catalogue.apply(&Command::Adopt { report: Box::new(report), member, floor })?;
             }

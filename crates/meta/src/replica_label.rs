@@ -126,7 +126,7 @@ impl ReplicaLabel {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LabelReport {
     /// The replica's volume.
-    pub volume: StripeId,
+    pub stripe: StripeId,
     /// The replica that reports its label.
     pub replica: ReplicaId,
     /// The history that its log belongs to.
@@ -154,7 +154,7 @@ impl LabelReport {
             nodes: Vec::new(),
             ..label
         });
-        (Self { volume: stripe, replica, history, replica_label, ..*self }, member)
+        (Self { stripe, replica, history, replica_label, ..*self }, member)
     }
 }
 
@@ -199,19 +199,19 @@ mod tests {
     fn the_largest_label_with_a_lineage_fits_on_disk_and_round_trips() {
         let mut label = largest();
         let snapshot = "s".repeat(63).parse().unwrap();
-        let (volume_name, volume) = (label.name.clone(), StripeId::from_u128(u128::MAX));
+        let (volume_name, stripe) = (label.name.clone(), StripeId::from_u128(u128::MAX));
         label.name = volume_name.at(&snapshot);
         label.nodes.truncate(NODE_NAMES_WITH_LINEAGE);
         let origin = crate::CloneOrigin {
             snapshot: holdfast_types::SnapshotId::from_u128(u128::MAX),
             name: Some(snapshot),
-            volume,
+            volume: stripe,
             volume_name,
             size_bytes: u64::MAX,
         };
         label.lineage = Lineage {
             origin: Some(origin),
-            key_owner: Some(volume.volume()),
+            key_owner: Some(stripe.volume()),
             retained: true,
             trash_version: 0,
         };

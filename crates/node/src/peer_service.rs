@@ -69,7 +69,7 @@ impl PeerHandler for NodePeerHandler {
         &self,
         stream: Stream,
         from: RelayOrigin,
-        volume: StripeId,
+        stripe: StripeId,
     ) -> BoxFuture<'_, ()> {
         Box::pin(relay::admit(
             &self.context.cluster,
@@ -77,7 +77,7 @@ impl PeerHandler for NodePeerHandler {
             &self.acceptor.control.connections,
             stream,
             from,
-            volume,
+            stripe,
         ))
     }
 }

@@ -1,7 +1,10 @@
 //! Snapshots, schedules, backups and standbys. Each feature has its controllers, and its operations in a
 //! module named `api`.
 
-#![allow(missing_docs)]
+#![allow(
+    missing_docs,
+    reason = "only the daemon uses this crate, and a comment must add to the name"
+)]
 
 pub mod backups;
 pub mod schedules;

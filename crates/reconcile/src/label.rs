@@ -17,7 +17,7 @@ pub enum LabelAction {
 #[must_use]
 pub fn label_report(held: &VolumeReport) -> LabelReport {
     LabelReport {
-        volume: held.stripe,
+        stripe: held.stripe,
         replica: held.replica,
         history: held.history,
         promised: held.promised,

@@ -1,7 +1,10 @@
 //! Serves a node's attached volumes. [`attachments`] runs their engines, and the other modules admit
 //! clients over NBD, iSCSI and NVMe/TCP, with their exports, relays and persistent reservations.
 
-#![allow(missing_docs)]
+#![allow(
+    missing_docs,
+    reason = "only the daemon uses this crate, and a comment must add to the name"
+)]
 
 pub mod acceptor;
 pub mod admission;

@@ -1,7 +1,10 @@
 //! The life cycle of volumes. Each module has one feature: the operations that the API offers for it, and
 //! the controllers that drive it. Both observe, plan and apply (ADR 0129).
 
-#![allow(missing_docs)]
+#![allow(
+    missing_docs,
+    reason = "only the daemon uses this crate, and a comment must add to the name"
+)]
 
 pub mod attach;
 pub mod capacity;

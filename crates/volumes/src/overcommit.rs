@@ -16,12 +16,13 @@ pub(crate) fn overcommit_warning(
         *parts.entry(copy.disk.drive()).or_default() +=
             size_bytes / u64::from(volume.stripe_count());
     }
-    let disks = parts.into_iter().filter_map(|(disk, bytes)| Some((catalogue.drive(disk)?, bytes)));
-    let (disk, bytes) = disks
-        .filter(|(disk, bytes)| *bytes > disk.capacity_bytes)
-        .max_by_key(|(disk, bytes)| bytes - disk.capacity_bytes)?;
+    let disks =
+        parts.into_iter().filter_map(|(drive, bytes)| Some((catalogue.drive(drive)?, bytes)));
+    let (drive, bytes) = disks
+        .filter(|(drive, bytes)| *bytes > drive.capacity_bytes)
+        .max_by_key(|(drive, bytes)| bytes - drive.capacity_bytes)?;
     let (size, capacity, node) =
-        (size::show(bytes), size::show(disk.capacity_bytes), name_of(cluster, disk.node));
+        (size::show(bytes), size::show(drive.capacity_bytes), name_of(cluster, drive.node));
     let what = if bytes == size_bytes { "size" } else { "share" };
     Some(format!(
         "the volume's {what} of {size} exceeds the {capacity} of its disk on {node}: writes will \

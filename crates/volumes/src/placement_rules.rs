@@ -70,7 +70,7 @@ pub async fn set_limits(
         nearly_full: nearly_full.unwrap_or(held.nearly_full),
         full: full.unwrap_or(held.full),
     });
-    propose(cluster, Command::SetFillLimits { disk, limits }).await?;
+    propose(cluster, Command::SetFillLimits { drive: disk, limits }).await?;
     Ok(disk)
 }
 
@@ -108,7 +108,7 @@ pub async fn drain_disk(
     errors::catch_up(cluster).await?;
     let disk = errors::disk(cluster, disk)?.id;
     if cluster.catalogue().drive(disk).is_some_and(|it| it.draining) != draining {
-        propose(cluster, Command::DrainDisk { disk, draining }).await?;
+        propose(cluster, Command::DrainDisk { drive: disk, draining }).await?;
     }
     Ok(disk)
 }

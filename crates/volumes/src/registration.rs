@@ -273,11 +273,11 @@ pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig)
     {
         return tracing::debug!(%error, "cannot register the node's role yet");
     }
-    let mine = catalogue.drives().filter(|disk| disk.node == cluster.me.id);
-    let disks = mine.map(|disk| {
-        let (path, tags) = (Path::new(&disk.path), &placement.disk_tags);
+    let mine = catalogue.drives().filter(|drive| drive.node == cluster.me.id);
+    let disks = mine.map(|drive| {
+        let (path, tags) = (Path::new(&drive.path), &placement.disk_tags);
         let tags = tags.get(path).or_else(|| tags.get(disk_parts::whole_of(path))).cloned();
-        (TagOwner::Disk(disk.id), tags.unwrap_or_default())
+        (TagOwner::Disk(drive.id), tags.unwrap_or_default())
     });
     let node = (TagOwner::Node(cluster.me.id), placement.tags.clone());
     let all = disks.chain([node]).filter(|(tag_owner, tags)| catalogue.tags(*tag_owner).0 != *tags);

@@ -198,8 +198,8 @@ impl ShardHandle {
 
     /// Suspends all lease grants until the promised epochs of these volumes are known. Their local
     /// replicas are on no open disk. Call it before `set_cluster`.
-    pub async fn suspend_leases(&self, volumes: Vec<StripeId>) -> Result<(), ShardGone> {
-        self.first().run(move |shard| async move { shard.suspend_leases(&volumes) }).await
+    pub async fn suspend_leases(&self, stripes: Vec<StripeId>) -> Result<(), ShardGone> {
+        self.first().run(move |shard| async move { shard.suspend_leases(&stripes) }).await
     }
 
     /// Declares that the metadata group has deleted a volume, so that it no longer blocks lease
@@ -447,11 +447,11 @@ impl ShardHandle {
         Ok(self.each(|shard| async move { shard.status() }).await?.into_iter().collect())
     }
 
-    /// Returns the status with only the engines, replicas and catch-ups of `volumes`, at a cost
+    /// Returns the status with only the engines, replicas and catch-ups of `stripes`, at a cost
     /// that does not depend on the other volumes. It lists no inbound streams and no space per
     /// replica.
-    pub async fn status_of(&self, volumes: Vec<StripeId>) -> Result<ShardStatus, ShardGone> {
-        Ok(self.each(|shard| async move { shard.status_of(&volumes) }).await?.into_iter().collect())
+    pub async fn status_of(&self, stripes: Vec<StripeId>) -> Result<ShardStatus, ShardGone> {
+        Ok(self.each(|shard| async move { shard.status_of(&stripes) }).await?.into_iter().collect())
     }
 
     /// Detaches every volume, lets the disks apply and checkpoint, and ends the threads. Returns

@@ -20,8 +20,8 @@ impl Shard {
 
     /// See [`super::ShardHandle::status_of`].
     #[must_use]
-    pub fn status_of(&self, volumes: &[StripeId]) -> ShardStatus {
-        self.inspect(Some(volumes))
+    pub fn status_of(&self, stripes: &[StripeId]) -> ShardStatus {
+        self.inspect(Some(stripes))
     }
 
     fn inspect(&self, only: Option<&[StripeId]>) -> ShardStatus {

@@ -69,9 +69,9 @@ impl Shard {
     }
 
     /// See [`super::ShardHandle::suspend_leases`].
-    pub fn suspend_leases(&self, volumes: &[StripeId]) {
+    pub fn suspend_leases(&self, stripes: &[StripeId]) {
         let (mut core, now_ms) = (self.inner.core.borrow_mut(), self.inner.clock.now_ms());
-        for stripe in volumes {
+        for stripe in stripes {
             core.suspend_leases(*stripe, now_ms);
         }
     }

@@ -71,7 +71,7 @@ impl SlotStore {
 
     /// Lists the blocks of each volume's replica and snapshots. Clones take equal shares of an origin
     /// whose volume is not on this disk, so that the replicas add up to the disk's data.
-    pub(crate) fn used_blocks(&self, volumes: &[StripeId]) -> Vec<(ReplicaId, u64)> {
+    pub(crate) fn used_blocks(&self, stripes: &[StripeId]) -> Vec<(ReplicaId, u64)> {
         let maps = &self.volumes;
         let sharers = LazyCell::new(|| {
             let mut sharers: IdMap<u32, i64> = IdMap::default();
@@ -87,7 +87,7 @@ impl SlotStore {
             }
             Some((self.volume(*stripe)?.replica, unsigned(blocks)))
         };
-        volumes.iter().filter_map(used).collect()
+        stripes.iter().filter_map(used).collect()
     }
 
     /// Returns a lower bound on the slots that a replica shares with no snapshot.

@@ -217,12 +217,12 @@ pub fn node(cluster: &Cluster, text: Option<&str>) -> Result<NodeId, ErrorBody> 
 /// Looks up a disk by id in the local catalogue.
 pub fn disk(cluster: &Cluster, text: &str) -> Result<Drive, ErrorBody> {
     let catalogue = cluster.catalogue();
-    let disk = text
+    let drive = text
         .parse()
         .ok()
         .and_then(|id| catalogue.drive(holdfast_types::DiskId::drive(id)))
         .cloned();
-    disk.ok_or_else(|| no_disk(text))
+    drive.ok_or_else(|| no_disk(text))
 }
 
 pub fn no_disk(text: &str) -> ErrorBody {

@@ -50,10 +50,10 @@ impl Cluster {
     }
 
     /// Returns whether the replica has answered a digest, which waits for a revert as a read does.
-    async fn await_readable(self, volume: StripeId, member: ReplicaMember) -> bool {
-        let Some(at) = self.final_commit(volume, member).await else { return false };
+    async fn await_readable(self, stripe: StripeId, member: ReplicaMember) -> bool {
+        let Some(at) = self.final_commit(stripe, member).await else { return false };
         let (replica, from) = (member.replica, SlotNo::new(0));
-        let digest = PeerQuery::Digest { volume, replica, at, from, count: 1 };
+        let digest = PeerQuery::Digest { stripe, replica, at, from, count: 1 };
         // A replica refuses the digest if it has applied later records too.
         matches!(
             self.query(member.node, digest, APPLY_MAX).await,

@@ -260,14 +260,14 @@ impl Cluster {
     }
 
     /// Updates which of `volumes`, whose local replicas `status` lists, are orphans.
-    pub fn note_orphans(&self, volumes: &[StripeId], status: &ShardStatus) {
+    pub fn note_orphans(&self, stripes: &[StripeId], status: &ShardStatus) {
         let (catalogue, mut orphans) = (self.catalogue(), self.outdated.orphans.lock());
-        orphans.retain(|id, _| !volumes.contains(id));
+        orphans.retain(|id, _| !stripes.contains(id));
         for held in replicas(status).filter(|it| self.is_orphan(&catalogue, it)).map(label_report) {
             let name = held.replica_label.map(|it| it.name);
             if !name.as_ref().is_some_and(|it| it.is_snapshot_view()) {
-                let shown = name.map_or(held.volume.volume().to_string(), |it| it.to_string());
-                orphans.insert(held.volume, shown);
+                let shown = name.map_or(held.stripe.volume().to_string(), |it| it.to_string());
+                orphans.insert(held.stripe, shown);
             }
         }
     }

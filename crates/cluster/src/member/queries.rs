@@ -134,7 +134,7 @@ impl Cluster {
 
     /// Fetches the rebuild progress of a node's replica of `stripe`. Earlier releases report none.
     pub async fn rebuild_progress(&self, node: NodeId, stripe: StripeId) -> Option<RebuildReport> {
-        match self.query(node, PeerQuery::RebuildProgress { volume: stripe }, REPORT_MAX).await {
+        match self.query(node, PeerQuery::RebuildProgress { stripe }, REPORT_MAX).await {
             Ok(PeerResponse::RebuildProgress(fill)) => fill,
             _ => None,
         }
@@ -147,10 +147,7 @@ impl Cluster {
         stripe: StripeId,
         replica: ReplicaId,
     ) -> Result<SurvivingState, QueryError> {
-        match self
-            .query(node, PeerQuery::SurvivingState { volume: stripe, replica }, REPORT_MAX)
-            .await?
-        {
+        match self.query(node, PeerQuery::SurvivingState { stripe, replica }, REPORT_MAX).await? {
             PeerResponse::SurvivingState(remains) => Ok(remains),
             _ => Err(QueryError::Unexpected),
         }
@@ -180,7 +177,7 @@ impl Cluster {
         stripe: StripeId,
         begin: bool,
     ) -> Result<ScrubRecord, QueryError> {
-        match self.query(node, PeerQuery::Scrub { volume: stripe, begin }, REPORT_MAX).await? {
+        match self.query(node, PeerQuery::Scrub { stripe, begin }, REPORT_MAX).await? {
             PeerResponse::Scrub(scrubbed) => Ok(scrubbed),
             _ => Err(QueryError::Unexpected),
         }

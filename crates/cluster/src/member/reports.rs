@@ -37,10 +37,10 @@ impl Scope {
         for node in
             stripe.set.all().map(|copy| copy.node).chain(catalogue.engine_node(stripe.volume))
         {
-            if let Some(volumes) = self.0.entry(node).or_insert(Some(Vec::new()))
-                && volumes.last() != Some(&stripe.id)
+            if let Some(stripes) = self.0.entry(node).or_insert(Some(Vec::new()))
+                && stripes.last() != Some(&stripe.id)
             {
-                volumes.push(stripe.id);
+                stripes.push(stripe.id);
             }
         }
         self

@@ -53,7 +53,7 @@ impl Cluster {
         query: SnapshotQuery,
         within: Duration,
     ) -> Result<SnapshotResponse, SnapshotCallError> {
-        let asked = self.query(node, PeerQuery::Snapshot { volume: stripe, query }, within);
+        let asked = self.query(node, PeerQuery::Snapshot { stripe, query }, within);
         // Apply the timeout here, because a local query has none and would hang on an engine
         // without a quorum.
         let timed_out = QueryError::TimedOut { within_ms: within.as_millis() };

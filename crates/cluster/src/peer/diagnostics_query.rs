@@ -79,7 +79,7 @@ pub enum DiagnosticsResponse {
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MapCacheSample {
-    pub disk: DriveId,
+    pub drive: DriveId,
     pub limit_bytes: u64,
     pub used_bytes: u64,
     pub map_bytes: u64,
@@ -169,7 +169,7 @@ impl IoSample {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeSample {
-    pub volume: StripeId,
+    pub stripe: StripeId,
     pub shard: u16,
     pub io: IoSample,
     pub in_flight: u64,
@@ -177,7 +177,7 @@ pub struct VolumeSample {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSample {
-    pub disk: DriveId,
+    pub drive: DriveId,
     pub shard: u16,
     pub failure: Option<String>,
     pub work: DiskWork,
@@ -207,7 +207,7 @@ pub struct Trend {
 /// A local replica that is being rebuilt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildSample {
-    pub volume: StripeId,
+    pub stripe: StripeId,
     pub source: Option<NodeId>,
     pub progress: RebuildReport,
 }
@@ -268,7 +268,7 @@ pub struct VolumeTrace {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberTrace {
     pub node: NodeId,
-    pub disk: DriveId,
+    pub drive: DriveId,
     /// The mean time from sequencing a record to its acknowledgement, if it could be estimated.
     pub ack_us: Option<u64>,
     /// The percentage of time for which the connection could not take all data for the replica.

@@ -25,20 +25,20 @@ fn queries() -> Vec<PeerQuery> {
     let (volume, replica) = (VOLUME, REPLICA);
     vec![
         PeerQuery::Report,
-        PeerQuery::Hold { volume: volume.first_stripe(), replica, elapsed_ms: 1 },
-        PeerQuery::Release { volume: volume.first_stripe(), replica },
+        PeerQuery::Hold { stripe: volume.first_stripe(), replica, elapsed_ms: 1 },
+        PeerQuery::Release { stripe: volume.first_stripe(), replica },
         PeerQuery::Digest {
-            volume: volume.first_stripe(),
+            stripe: volume.first_stripe(),
             replica,
             at: Lsn::new(1),
             from: SlotNo::new(2),
             count: 3,
         },
         PeerQuery::Usage { volume },
-        PeerQuery::Scrub { volume: volume.first_stripe(), begin: true },
+        PeerQuery::Scrub { stripe: volume.first_stripe(), begin: true },
         PeerQuery::Events { since_ms: 1 },
-        PeerQuery::RebuildProgress { volume: volume.first_stripe() },
-        PeerQuery::SurvivingState { volume: volume.first_stripe(), replica },
+        PeerQuery::RebuildProgress { stripe: volume.first_stripe() },
+        PeerQuery::SurvivingState { stripe: volume.first_stripe(), replica },
         PeerQuery::MetadataFault,
         PeerQuery::Portal,
         PeerQuery::Orphans,
@@ -48,7 +48,7 @@ fn queries() -> Vec<PeerQuery> {
         PeerQuery::Audit { since_ms: 1 },
         PeerQuery::CanUnwrapKey { volume, wrapped: "a".into() },
         PeerQuery::Clock,
-        PeerQuery::RemoveDisk { disk: DISK.drive() },
+        PeerQuery::RemoveDisk { drive: DISK.drive() },
     ]
 }
 
@@ -110,7 +110,7 @@ fn replica_report() -> ReplicaReport {
     let [last, commit, applied, fetched] = [2, 3, 4, 5].map(Lsn::new);
     let (volume, replica, disk) = (VOLUME, REPLICA, DISK);
     ReplicaReport {
-        volume: volume.first_stripe(),
+        stripe: volume.first_stripe(),
         replica,
         disk,
         blocks: 1,
@@ -141,7 +141,7 @@ pub(super) fn node_report() -> ReleasedReport {
     };
     let node = NodeId::from_u128(0x55);
     let engine = EngineReport {
-        volume: VOLUME.first_stripe(),
+        stripe: VOLUME.first_stripe(),
         state: "f".to_owned().into(),
         serving: true,
         epoch: Epoch::new(1),
@@ -181,7 +181,7 @@ fn responses() -> Vec<PeerResponse> {
     let end = |epoch, lsn| LogEnd { epoch: Epoch::new(epoch), lsn: Lsn::new(lsn) };
     let client = ClientReport { machine: "a".into(), connected_s: 1, connections: 2 };
     let label = LabelReport {
-        volume: VOLUME.first_stripe(),
+        stripe: VOLUME.first_stripe(),
         replica: REPLICA,
         history: HISTORY,
         promised: Epoch::new(1),
@@ -271,9 +271,9 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
     let load = LoadSample {
         interval_us: 9,
         shards: vec![ShardSample { cpu: Some(cpu), engines: 3, disks: 4 }],
-        volumes: vec![VolumeSample { volume: volume.first_stripe(), shard: 1, io, in_flight: 8 }],
+        volumes: vec![VolumeSample { stripe: volume.first_stripe(), shard: 1, io, in_flight: 8 }],
         disks: vec![DiskSample {
-            disk: disk.drive(),
+            drive: disk.drive(),
             shard: 1,
             failure: Some("a".into()),
             work,
@@ -283,7 +283,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
             trend: Some(Trend { bytes_per_day: -1, window_s: 2 }),
         }],
         rebuilds: vec![RebuildSample {
-            volume: volume.first_stripe(),
+            stripe: volume.first_stripe(),
             source: Some(PEER),
             progress,
         }],
@@ -297,7 +297,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
     };
     let member = MemberTrace {
         node: PEER,
-        disk: disk.drive(),
+        drive: disk.drive(),
         ack_us: Some(1),
         backlog_percent: 2,
         log_wait_percent: 3,
@@ -348,7 +348,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
         DiagnosticsResponse::Vitals(vitals),
         DiagnosticsResponse::History(Some(history)),
         DiagnosticsResponse::MapCaches(vec![MapCacheSample {
-            disk: disk.drive(),
+            drive: disk.drive(),
             limit_bytes: 1,
             used_bytes: 2,
             map_bytes: 3,
@@ -361,7 +361,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
 #[test]
 fn the_bytes_of_queries_and_responses_are_pinned() {
     let mut text = String::new();
-    let about_snapshots = |query| PeerQuery::Snapshot { volume: VOLUME.first_stripe(), query };
+    let about_snapshots = |query| PeerQuery::Snapshot { stripe: VOLUME.first_stripe(), query };
     let all = queries().into_iter().chain(snapshot_queries().into_iter().map(about_snapshots));
     let all = all.chain(diagnostics_queries().map(PeerQuery::Diagnostics));
     let request = SnapshotRequest::ChangedBlocks {

@@ -71,7 +71,7 @@ pub trait PeerHandler: Send + Sync + 'static {
         Box::pin(async {})
     }
     /// Admits or refuses a relay connection. The peer is still waiting for the handshake's reply.
-    fn admit_relay(&self, stream: Stream, from: RelayOrigin, volume: StripeId)
+    fn admit_relay(&self, stream: Stream, from: RelayOrigin, stripe: StripeId)
     -> BoxFuture<'_, ()>;
 }
 

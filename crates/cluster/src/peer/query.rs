@@ -22,21 +22,21 @@ pub enum PeerQuery {
     Report,
     /// Stops the replica from applying records for the next `elapsed_ms`. Repeating the query only
     /// moves the deadline.
-    Hold { volume: StripeId, replica: ReplicaId, elapsed_ms: u64 },
+    Hold { stripe: StripeId, replica: ReplicaId, elapsed_ms: u64 },
     /// Ends a hold.
-    Release { volume: StripeId, replica: ReplicaId },
+    Release { stripe: StripeId, replica: ReplicaId },
     /// Reads the checksums of `count` slots starting at `from`, as of the LSN `at`.
-    Digest { volume: StripeId, replica: ReplicaId, at: Lsn, from: SlotNo, count: u64 },
+    Digest { stripe: StripeId, replica: ReplicaId, at: Lsn, from: SlotNo, count: u64 },
     /// Reports how clients use the volume.
     Usage { volume: VolumeId },
     /// Reports the progress of the volume's scrub, and schedules one if `begin` is set.
-    Scrub { volume: StripeId, begin: bool },
+    Scrub { stripe: StripeId, begin: bool },
     /// Lists the events at or after `since_ms` (Unix time).
     Events { since_ms: u64 },
     /// Reports the rebuild progress of the node's replica, if it is being rebuilt.
-    RebuildProgress { volume: StripeId },
+    RebuildProgress { stripe: StripeId },
     /// Reports what could be recovered if this were the only replica left.
-    SurvivingState { volume: StripeId, replica: ReplicaId },
+    SurvivingState { stripe: StripeId, replica: ReplicaId },
     /// Reports why the node is not participating in the metadata group, if it is not.
     MetadataFault,
     /// Reports the node's iSCSI listen address.
@@ -56,13 +56,13 @@ pub enum PeerQuery {
     /// Reports the node's wall clock.
     Clock,
     /// Removes an unused disk of the node.
-    RemoveDisk { disk: DriveId },
+    RemoveDisk { drive: DriveId },
     /// Like [`Self::Report`], but lists only the engines and replicas of these volumes.
-    ReportOf { volumes: Vec<StripeId> },
+    ReportOf { stripes: Vec<StripeId> },
     /// Like [`Self::Space`], but lists only the replicas of these volumes.
-    SpaceOf { volumes: Vec<StripeId> },
+    SpaceOf { stripes: Vec<StripeId> },
     /// Queries the volume's engine or one of its replicas about snapshots.
-    Snapshot { volume: StripeId, query: SnapshotQuery },
+    Snapshot { stripe: StripeId, query: SnapshotQuery },
     /// Reports the bytes that only snapshots hold on each of the node's disks.
     SnapshotSpace,
     /// Queries the node about its transfers, or about a backup target.

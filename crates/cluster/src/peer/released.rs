@@ -39,9 +39,9 @@ pub(crate) fn queries(request: &StateRequest) -> Vec<PeerQuery> {
     let query = |topic| {
         Some(match (topic, request.stripes.clone()) {
             (Topic::Report, None) => PeerQuery::Report,
-            (Topic::Report, Some(volumes)) => PeerQuery::ReportOf { volumes },
+            (Topic::Report, Some(stripes)) => PeerQuery::ReportOf { stripes },
             (Topic::Spaces, None) => PeerQuery::Space,
-            (Topic::Spaces, Some(volumes)) => PeerQuery::SpaceOf { volumes },
+            (Topic::Spaces, Some(stripes)) => PeerQuery::SpaceOf { stripes },
             (Topic::SnapshotBytes, _) => PeerQuery::SnapshotSpace,
             (Topic::Layers, _) => PeerQuery::SharedSpace(SpaceQuery::Layers),
             (Topic::Exceptions, _) => PeerQuery::Diagnostics(Ask::Exceptions),
@@ -166,7 +166,9 @@ pub fn translate(query: &PeerQuery) -> Option<(StateRequest, Reply)> {
         _ => return None,
     };
     let stripes = match query {
-        PeerQuery::ReportOf { volumes } | PeerQuery::SpaceOf { volumes } => Some(volumes.clone()),
+        PeerQuery::ReportOf { stripes: volumes } | PeerQuery::SpaceOf { stripes: volumes } => {
+            Some(volumes.clone())
+        }
         _ => None,
     };
     Some((StateRequest { topics: [topic].into(), stripes }, reply))

@@ -63,8 +63,8 @@ impl NodeReport {
     }
 
     /// The engine of a volume, if there is one.
-    pub fn engine(&self, volume: StripeId) -> Option<&EngineReport> {
-        let at = self.engines.binary_search_by_key(&volume, |engine| engine.volume).ok()?;
+    pub fn engine(&self, stripe: StripeId) -> Option<&EngineReport> {
+        let at = self.engines.binary_search_by_key(&stripe, |engine| engine.stripe).ok()?;
         self.engines.get(at)
     }
 
@@ -82,7 +82,7 @@ impl NodeReport {
 
     /// Prepares a received report for [`Self::engine`] and [`Self::replica`].
     pub fn sorted(mut self) -> Self {
-        self.engines.sort_by_key(|engine| engine.volume);
+        self.engines.sort_by_key(|engine| engine.stripe);
         self.replicas.sort_by_key(|held| held.replica);
         self
     }
@@ -104,7 +104,7 @@ pub struct DiskReport {
 /// The state of an engine on the reporting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EngineReport {
-    pub volume: StripeId,
+    pub stripe: StripeId,
     pub state: VolumeState,
     /// Whether clients can open the volume, which they cannot with a maintenance engine.
     pub serving: bool,
@@ -150,7 +150,7 @@ pub struct MemberReport {
 /// The state of a replica on the reporting node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    pub volume: StripeId,
+    pub stripe: StripeId,
     pub replica: ReplicaId,
     pub disk: DiskId,
     pub blocks: u64,

@@ -139,8 +139,8 @@ pub struct Vitals {
 impl Vitals {
     /// The mark of a volume's rebuild. One that has not begun may wait for the node's other
     /// rebuilds, so it uses their marks.
-    pub fn rebuild_mark(&self, volume: StripeId) -> u64 {
-        let own = self.rebuild_marks.iter().find(|(id, _)| *id == volume);
+    pub fn rebuild_mark(&self, stripe: StripeId) -> u64 {
+        let own = self.rebuild_marks.iter().find(|(id, _)| *id == stripe);
         own.map_or_else(|| self.queue_mark(), |(_, mark)| *mark)
     }
 

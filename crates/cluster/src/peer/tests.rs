@@ -124,8 +124,8 @@ fn identity(node: u128, cluster: Option<u128>) -> NodeIdentity {
 
 fn question(count: u64) -> PeerQuery {
     use holdfast_types::{Lsn, ReplicaId, SlotNo, StripeId};
-    let (volume, replica) = (StripeId::from_u128(1), ReplicaId::from_u128(2));
-    PeerQuery::Digest { volume, replica, at: Lsn::new(9), from: SlotNo::new(0), count }
+    let (stripe, replica) = (StripeId::from_u128(1), ReplicaId::from_u128(2));
+    PeerQuery::Digest { stripe, replica, at: Lsn::new(9), from: SlotNo::new(0), count }
 }
 
 #[tokio::test]

@@ -84,7 +84,7 @@ impl DiskPaces {
     }
 
     pub(super) fn report(&self) -> Vec<(DriveId, DiskPace)> {
-        self.0.lock().iter().map(|(disk, meter)| (*disk, meter.pace())).collect()
+        self.0.lock().iter().map(|(drive, meter)| (*drive, meter.pace())).collect()
     }
 }
 

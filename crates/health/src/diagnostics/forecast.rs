@@ -49,7 +49,7 @@ impl Controller for UsageReader {
     async fn pass(&mut self) -> Next {
         let Ok(spaces) = space::of_drives(&self.shard).await else { return Next::Stop };
         let (mut disks, at_s) = (self.history.0.lock(), self.start.elapsed().as_secs());
-        disks.retain(|disk, _| spaces.iter().any(|space| space.disk == *disk));
+        disks.retain(|drive, _| spaces.iter().any(|space| space.disk == *drive));
         for space in spaces {
             disks.entry(space.disk).or_default().add(at_s, space.used_bytes);
         }
@@ -63,8 +63,8 @@ impl UsageHistory {
         UsageReader { history: self, shard, start: Instant::now() }
     }
 
-    pub(super) fn trend(&self, disk: DriveId) -> Option<Trend> {
-        self.0.lock().get(&disk)?.trend
+    pub(super) fn trend(&self, drive: DriveId) -> Option<Trend> {
+        self.0.lock().get(&drive)?.trend
     }
 }
 

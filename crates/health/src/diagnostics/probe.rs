@@ -80,10 +80,10 @@ pub(super) async fn map_caches(cluster: &Cluster) -> Result<Vec<MapCacheSample>,
     sleep(WINDOW).await;
     let last = SummedStatus::of(cluster.shard.status_of(Vec::new()).await?).disks;
     let samples = last.iter().filter_map(|status| {
-        let (disk, now) = (status.disk, status.map_cache);
-        let before = first.iter().find(|it| it.disk == disk)?.map_cache;
+        let (drive, now) = (status.disk, status.map_cache);
+        let before = first.iter().find(|it| it.disk == drive)?.map_cache;
         Some(MapCacheSample {
-            disk,
+            drive,
             limit_bytes: now.limit_bytes,
             used_bytes: now.used_bytes,
             map_bytes: now.map_bytes,
@@ -120,11 +120,11 @@ async fn observe(cluster: &Cluster, volumes: &[VolumeId]) -> Result<Vec<Observat
     let (start, mut observed) = (Instant::now(), Vec::new());
     loop {
         let blocked = |shard: &Shard, volumes: &[StripeId]| {
-            let blocked = volumes.iter().flat_map(|volume| {
+            let blocked = volumes.iter().flat_map(|stripe| {
                 shard
-                    .disks_blocking_writes(*volume)
+                    .disks_blocking_writes(*stripe)
                     .into_iter()
-                    .map(|disk| (volume.volume(), disk.drive()))
+                    .map(|disk| (stripe.volume(), disk.drive()))
             });
             blocked.collect()
         };
@@ -152,11 +152,11 @@ async fn shortest_round_trip(cluster: &Cluster, peer: NodeId) -> Option<(NodeId,
     Some((peer, round_trips.into_iter().min()?))
 }
 
-fn slices(observed: &[Observation], disk: DriveId) -> Vec<DiskWork> {
+fn slices(observed: &[Observation], drive: DriveId) -> Vec<DiskWork> {
     let (mut start, mut slices) = (&observed[0].reading, Vec::new());
     for Observation { reading, .. } in observed {
         if reading.at - start.at >= SLICE {
-            let now = reading.status.disks.iter().find(|it| it.disk == disk);
+            let now = reading.status.disks.iter().find(|it| it.disk == drive);
             slices.extend(now.map(|now| start.work_until(now)));
             start = reading;
         }
@@ -185,7 +185,7 @@ fn trace(observed: &[Observation], last: &VolumeStatus<VolumeId>) -> VolumeTrace
             seen.iter().filter(|(it, _)| it.blocked.contains(&(last.volume, member.disk.drive())));
         MemberTrace {
             node: member.node,
-            disk: member.disk.drive(),
+            drive: member.disk.drive(),
             ack_us: ack_time_us(&lags, records, window_us),
             backlog_percent: percent(states.filter(|state| state.queued_bytes > 0).count()),
             log_wait_percent: percent(blocked.count()),

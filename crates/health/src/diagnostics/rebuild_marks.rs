@@ -70,7 +70,7 @@ impl RebuildMarks {
             self.seen(status, now).mark += u64::from(queue_advances);
         }
         self.0.retain(|_, it| now.saturating_duration_since(it.seen) < REMEMBER);
-        self.0.iter().map(|(volume, it)| (*volume, it.mark)).collect()
+        self.0.iter().map(|(stripe, it)| (*stripe, it.mark)).collect()
     }
 
     fn seen(&mut self, status: &CatchUpStatus, seen: Instant) -> &mut Rebuild {

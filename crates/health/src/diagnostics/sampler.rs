@@ -113,7 +113,7 @@ impl Diagnostics {
         let disk = |disk: &DiskStatus<DriveId>| {
             let space = spaces.iter().find(|space| space.disk == disk.disk);
             DiskSample {
-                disk: disk.disk,
+                drive: disk.disk,
                 shard: disk.shard as u16,
                 failure: self.failure(disk.disk, &disk.failure),
                 work: start.work_until(disk),
@@ -124,7 +124,7 @@ impl Diagnostics {
             }
         };
         let volume = |VolumeLoad { stripe: volume, shard, io, in_flight }| VolumeSample {
-            volume,
+            stripe: volume,
             shard: shard as u16,
             io: IoSample::from(io),
             in_flight: in_flight as u64,
@@ -156,5 +156,5 @@ async fn read(cluster: &Cluster) -> Result<(Reading, Vec<VolumeLoad>), ShardGone
 
 fn rebuild(catch_up: &CatchUpStatus) -> RebuildSample {
     let progress = RebuildReport::from(catch_up);
-    RebuildSample { volume: catch_up.volume, source: catch_up.source, progress }
+    RebuildSample { stripe: catch_up.volume, source: catch_up.source, progress }
 }

@@ -44,11 +44,11 @@ pub(super) fn remaining(catalogue: &Catalogue) -> BTreeMap<TagOwner, DrainEviden
         left.entry(TagOwner::Node(node.id)).or_default().engines =
             catalogue.engine_count(node.id) as u64;
     }
-    for disk in catalogue.drives() {
-        let replicas = catalogue.drive_replicas(disk.id) as u64;
-        left.entry(TagOwner::Node(disk.node)).and_modify(|drain| drain.replicas += replicas);
-        if disk.draining {
-            left.entry(TagOwner::Disk(disk.id)).or_default().replicas = replicas;
+    for drive in catalogue.drives() {
+        let replicas = catalogue.drive_replicas(drive.id) as u64;
+        left.entry(TagOwner::Node(drive.node)).and_modify(|drain| drain.replicas += replicas);
+        if drive.draining {
+            left.entry(TagOwner::Disk(drive.id)).or_default().replicas = replicas;
         }
     }
     left.retain(|_, drain| drain.replicas + drain.engines > 0);

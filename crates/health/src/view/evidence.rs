@@ -176,7 +176,7 @@ impl ClusterView {
     fn stripe_evidence(&self, stripe: StripeRef<'_>) -> StripeEvidence {
         let replicas = stripe.set.all().enumerate().map(|(at, replica)| ReplicaEvidence {
             node: replica.node,
-            disk: replica.disk.drive(),
+            drive: replica.disk.drive(),
             is_part_full: self.full_parts.contains(&replica.disk),
             voter: at < stripe.set.members.len(),
             state: self.replica_state(stripe, replica),

@@ -52,13 +52,13 @@ impl DiskInventory {
     }
 
     /// Returns a disk's data capacity in bytes, and the time that it took to open.
-    pub fn capacity_and_open_time(&self, disk: DriveId) -> Option<(u64, Duration)> {
-        self.disks.lock().get(&disk).map(|held| (held.capacity_bytes, held.open_took))
+    pub fn capacity_and_open_time(&self, drive: DriveId) -> Option<(u64, Duration)> {
+        self.disks.lock().get(&drive).map(|held| (held.capacity_bytes, held.open_took))
     }
 
     /// Sets or clears the reason why the cluster rejected a disk, and returns whether it changed.
-    pub fn set_unregistered(&self, disk: DriveId, why: Option<String>) -> bool {
-        match self.disks.lock().get_mut(&disk) {
+    pub fn set_unregistered(&self, drive: DriveId, why: Option<String>) -> bool {
+        match self.disks.lock().get_mut(&drive) {
             Some(held) if held.unregistered != why => {
                 held.unregistered = why;
                 true
@@ -68,57 +68,57 @@ impl DiskInventory {
     }
 
     /// Why the cluster rejected a disk, if it did.
-    pub fn unregistered(&self, disk: DriveId) -> Option<String> {
-        self.disks.lock().get(&disk).and_then(|held| held.unregistered.clone())
+    pub fn unregistered(&self, drive: DriveId) -> Option<String> {
+        self.disks.lock().get(&drive).and_then(|held| held.unregistered.clone())
     }
 
     /// Marks or unmarks a disk as being removed.
-    pub fn set_leaving(&self, disk: DriveId, leaving: bool) {
-        if let Some(held) = self.disks.lock().get_mut(&disk) {
+    pub fn set_leaving(&self, drive: DriveId, leaving: bool) {
+        if let Some(held) = self.disks.lock().get_mut(&drive) {
             held.leaving = leaving;
         }
     }
 
     /// Whether a disk is being removed or is already closed. A caller with a slightly stale status
     /// may ask about a closed disk.
-    pub fn is_leaving(&self, disk: DriveId) -> bool {
-        self.disks.lock().get(&disk).is_none_or(|held| held.leaving)
+    pub fn is_leaving(&self, drive: DriveId) -> bool {
+        self.disks.lock().get(&drive).is_none_or(|held| held.leaving)
     }
 
     /// Forgets a closed disk, and releases its directory lock.
-    pub fn remove(&self, disk: DriveId) {
-        self.disks.lock().remove(&disk);
+    pub fn remove(&self, drive: DriveId) {
+        self.disks.lock().remove(&drive);
     }
 
     /// Why the next start could not open a disk that is open now.
-    pub fn fault(&self, disk: DriveId) -> Option<String> {
-        self.disks.lock().get(&disk).and_then(|held| held.fault.clone())
+    pub fn fault(&self, drive: DriveId) -> Option<String> {
+        self.disks.lock().get(&drive).and_then(|held| held.fault.clone())
     }
 
-    pub fn set_fault(&self, disk: DriveId, fault: Option<String>) {
-        self.disks.lock().entry(disk).and_modify(|held| held.fault = fault);
+    pub fn set_fault(&self, drive: DriveId, fault: Option<String>) {
+        self.disks.lock().entry(drive).and_modify(|held| held.fault = fault);
     }
 
-    pub fn set_check_began(&self, disk: DriveId, began: Option<Instant>) {
-        self.disks.lock().entry(disk).and_modify(|held| held.check_began = began);
+    pub fn set_check_began(&self, drive: DriveId, began: Option<Instant>) {
+        self.disks.lock().entry(drive).and_modify(|held| held.check_began = began);
     }
 
     /// Whether the monitor's read is overdue, which is the only sign that an idle disk hangs.
-    pub fn is_check_overdue(&self, disk: DriveId) -> bool {
+    pub fn is_check_overdue(&self, drive: DriveId) -> bool {
         const CHECK_MAX: Duration = Duration::from_secs(10);
-        let began = self.disks.lock().get(&disk).and_then(|held| held.check_began);
+        let began = self.disks.lock().get(&drive).and_then(|held| held.check_began);
         began.is_some_and(|began| began.elapsed() >= CHECK_MAX)
     }
 
-    pub fn set_capacity(&self, disk: DriveId, bytes: u64) {
-        self.disks.lock().entry(disk).and_modify(|held| held.capacity_bytes = bytes);
+    pub fn set_capacity(&self, drive: DriveId, bytes: u64) {
+        self.disks.lock().entry(drive).and_modify(|held| held.capacity_bytes = bytes);
     }
 
     pub fn open_disks(&self) -> Vec<(DriveId, DiskConfig)> {
         self.disks
             .lock()
             .iter()
-            .map(|(disk, held)| (*disk, held.drive.disk.config.clone()))
+            .map(|(drive, held)| (*drive, held.drive.disk.config.clone()))
             .collect()
     }
 
@@ -139,9 +139,9 @@ impl DiskInventory {
     }
 
     /// Why a disk that serves must not be relied on.
-    pub fn failure(&self, disk: DriveId) -> Option<String> {
+    pub fn failure(&self, drive: DriveId) -> Option<String> {
         let of_another_part = || {
-            let path = self.disks.lock().get(&disk)?.drive.disk.config.path.clone();
+            let path = self.disks.lock().get(&drive)?.drive.disk.config.path.clone();
             self.unopened.lock().iter().find(|it| it.config.path == path).map(|it| {
                 format!(
                     "{}; keep the disk until the replicas on its other parts have moved",
@@ -149,23 +149,23 @@ impl DiskInventory {
                 )
             })
         };
-        self.fault(disk).or_else(|| self.unregistered(disk)).or_else(of_another_part)
+        self.fault(drive).or_else(|| self.unregistered(drive)).or_else(of_another_part)
     }
 
     /// Whether only some parts of the drive at `path` are open.
     pub fn is_partly_open(&self, path: &Path) -> bool {
-        self.open_disks().iter().any(|(disk, it)| it.path == path && !self.has_all_parts(*disk))
+        self.open_disks().iter().any(|(drive, it)| it.path == path && !self.has_all_parts(*drive))
     }
 
-    pub fn has_all_parts(&self, disk: DriveId) -> bool {
-        self.disks.lock().get(&disk).is_some_and(|held| held.open_parts == disk.parts().len())
+    pub fn has_all_parts(&self, drive: DriveId) -> bool {
+        self.disks.lock().get(&drive).is_some_and(|held| held.open_parts == drive.parts().len())
     }
 
     /// See [`holdfast_replica::Drive::set_underlying_bytes`].
-    pub fn set_underlying_bytes(&self, disk: DriveId, bytes: u64) {
+    pub fn set_underlying_bytes(&self, drive: DriveId, bytes: u64) {
         self.disks
             .lock()
-            .get(&disk)
+            .get(&drive)
             .into_iter()
             .for_each(|held| held.drive.parts.set_underlying_bytes(bytes));
     }
@@ -216,14 +216,14 @@ mod tests {
 
     #[test]
     fn a_closed_disk_is_not_registered_from_a_stale_status() {
-        let (inventory, disk, dir) =
+        let (inventory, drive, dir) =
             (DiskInventory::default(), DriveId::from_u128(1), tempfile::tempdir().unwrap());
         let prepared =
             prepare(DiskConfig { path: dir.path().into(), capacity_bytes: None }).unwrap();
-        inventory.add(disk.first_part(), &prepared.find_parts().unwrap(), 0, Duration::ZERO);
-        assert!(!inventory.is_leaving(disk));
-        inventory.remove(disk);
-        inventory.set_leaving(disk, false);
-        assert!(inventory.is_leaving(disk));
+        inventory.add(drive.first_part(), &prepared.find_parts().unwrap(), 0, Duration::ZERO);
+        assert!(!inventory.is_leaving(drive));
+        inventory.remove(drive);
+        inventory.set_leaving(drive, false);
+        assert!(inventory.is_leaving(drive));
     }
 }

@@ -36,7 +36,7 @@ impl Catalogue {
             Command::ForgetNode { node } => self.forget_node(*node),
             Command::RemoveNode { node, force } => self.remove_node(*node, *force),
             Command::PutDisk(disk) => self.put_disk(disk),
-            Command::RemoveDisk { disk } => self.remove_disk(*disk),
+            Command::RemoveDisk { drive: disk } => self.remove_disk(*disk),
             Command::CreateVolume(new) => self.create(new),
             Command::DeleteVolume { volume } => self.delete_volume(*volume),
             Command::Provisioning(change) => self.change_provisioning(change),
@@ -87,11 +87,11 @@ impl Catalogue {
             Command::MoveReplica { stripe, generation, replica, to } => {
                 self.move_replica(*stripe, *generation, *replica, *to)
             }
-            Command::SetFillLimits { disk, limits } => self.set_fill_limits(*disk, *limits),
+            Command::SetFillLimits { drive: disk, limits } => self.set_fill_limits(*disk, *limits),
             Command::NoteFullness { disk, fullness } => self.note_fullness(*disk, *fullness),
             Command::Rebalance { volume, wanted } => self.set_rebalance(*volume, *wanted),
             Command::Security(change) => self.change_security(change),
-            Command::DrainDisk { disk, draining } => self.drain_disk(*disk, *draining),
+            Command::DrainDisk { drive: disk, draining } => self.drain_disk(*disk, *draining),
             Command::MoveWithinNode { stripe, generation, member } => {
                 self.move_within_node(*stripe, *generation, *member)
             }

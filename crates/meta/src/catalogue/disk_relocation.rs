@@ -24,7 +24,7 @@ impl Catalogue {
             return Ok(CommandOutcome::Disk(part.spec()));
         }
         if held.node != from {
-            return Err(Rejected::DiskElsewhere { disk: held.id, node: held.node });
+            return Err(Rejected::DiskElsewhere { drive: held.id, node: held.node });
         }
         let volumes: Vec<Volume> = self.volumes_on_drive(held.id).cloned().collect();
         if let Some(volume) = volumes.iter().find(|volume| has_colocated_members(volume, disk)) {

@@ -19,23 +19,24 @@ impl Catalogue {
 
     pub(super) fn drain_disk(
         &mut self,
-        disk: DriveId,
+        drive: DriveId,
         draining: bool,
     ) -> Result<CommandOutcome, Rejected> {
         let was_draining =
-            self.update_drive(disk, |it| std::mem::replace(&mut it.draining, draining))?;
+            self.update_drive(drive, |it| std::mem::replace(&mut it.draining, draining))?;
         if was_draining && !draining {
             // Unfinished moves are cancelled; the repair controller then drops their learners.
-            for mut volume in self.volumes_on_drive(disk).cloned().collect::<Vec<_>>() {
+            for mut volume in self.volumes_on_drive(drive).cloned().collect::<Vec<_>>() {
                 for stripe in &mut volume.stripes {
-                    for copy in stripe.set.members.iter().filter(|copy| copy.disk.drive() == disk) {
+                    for copy in stripe.set.members.iter().filter(|copy| copy.disk.drive() == drive)
+                    {
                         stripe.replica_moves.remove(&copy.replica);
                     }
                 }
                 self.volumes.put(volume);
             }
         }
-        Ok(CommandOutcome::Disk(self.known_part(disk.first_part())?.spec()))
+        Ok(CommandOutcome::Disk(self.known_part(drive.first_part())?.spec()))
     }
 
     pub(super) fn move_within_node(

@@ -94,8 +94,8 @@ impl Catalogue {
         self.check_unused(on_node, force)?;
         self.abandon_replicas(on_node);
         let disks: Vec<DriveId> =
-            self.drives().filter(|disk| disk.node == node).map(|disk| disk.id).collect();
-        disks.into_iter().for_each(|disk| self.forget_drive(disk));
+            self.drives().filter(|drive| drive.node == node).map(|drive| drive.id).collect();
+        disks.into_iter().for_each(|drive| self.forget_drive(drive));
         self.nodes.remove(node);
         self.node_progress.remove(node);
         for mut volume in self.volumes_on(node).cloned().collect::<Vec<_>>() {
@@ -135,7 +135,7 @@ impl Catalogue {
         }
         let known = self.drive(disk.id.drive());
         if let Some(held) = known.filter(|held| held.node != disk.node) {
-            return Err(Rejected::DiskElsewhere { disk: held.id, node: held.node });
+            return Err(Rejected::DiskElsewhere { drive: held.id, node: held.node });
         }
         let specs = self.parts_of(disk.id).map(|id| DiskSpec { id, ..disk.clone() });
         let drive = specs.fold(known.cloned().unwrap_or_default(), Drive::with_spec);
@@ -148,20 +148,20 @@ impl Catalogue {
         Ok(CommandOutcome::Disk(disk.clone()))
     }
 
-    pub(super) fn remove_disk(&mut self, disk: DriveId) -> Result<CommandOutcome, Rejected> {
-        let on_disk = |member: &ReplicaMember| member.disk.drive() == disk;
+    pub(super) fn remove_disk(&mut self, drive: DriveId) -> Result<CommandOutcome, Rejected> {
+        let on_disk = |member: &ReplicaMember| member.disk.drive() == drive;
         self.check_unused(on_disk, true)?;
         self.abandon_replicas(on_disk);
-        self.forget_drive(disk);
+        self.forget_drive(drive);
         Ok(CommandOutcome::Gone)
     }
 
-    fn forget_drive(&mut self, disk: DriveId) {
-        self.drives.remove(disk);
-        let moves_there = |it: &Stripe| it.replica_moves.values().any(|to| to.drive() == disk);
+    fn forget_drive(&mut self, drive: DriveId) {
+        self.drives.remove(drive);
+        let moves_there = |it: &Stripe| it.replica_moves.values().any(|to| to.drive() == drive);
         for mut volume in self.select(|volume| volume.stripes.iter().any(moves_there)) {
             for stripe in &mut volume.stripes {
-                stripe.replica_moves.retain(|_, to| to.drive() != disk);
+                stripe.replica_moves.retain(|_, to| to.drive() != drive);
             }
             self.volumes.put(volume);
         }

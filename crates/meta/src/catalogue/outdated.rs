@@ -61,7 +61,7 @@ impl Catalogue {
         incarnation: Incarnation,
         held: &LabelReport,
     ) -> Option<NewerReplica> {
-        let stripe = self.stripe(held.volume).filter(|it| {
+        let stripe = self.stripe(held.stripe).filter(|it| {
             it.volume.phase == LifecyclePhase::Active
                 && !it.volume.name.is_snapshot_view()
                 && it.unconfirmed.is_none()
@@ -78,7 +78,7 @@ impl Catalogue {
             || stripe.predates(incarnation, label)
             || stripe.has_missed_recovery(label);
         is_newer.then_some(NewerReplica {
-            stripe: held.volume,
+            stripe: held.stripe,
             replica: held.replica,
             is_node_restored: false,
             promised: held.promised,

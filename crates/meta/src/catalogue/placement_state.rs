@@ -232,10 +232,10 @@ impl Catalogue {
 
     pub(super) fn set_fill_limits(
         &mut self,
-        disk: DriveId,
+        drive: DriveId,
         limits: Option<FillLimits>,
     ) -> Result<CommandOutcome, Rejected> {
-        self.update_drive(disk, |held| held.fill_limits = limits)?;
+        self.update_drive(drive, |held| held.fill_limits = limits)?;
         limits.map(check_limits).transpose()?;
         Ok(CommandOutcome::Done)
     }

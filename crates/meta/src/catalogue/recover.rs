@@ -67,14 +67,8 @@ impl Catalogue {
             let replica_label = volume
                 .stripe(stripe)
                 .and_then(|it| ReplicaLabel::of(self, it, unconfirmed.incarnation));
-            let report = LabelReport {
-                volume: stripe,
-                replica,
-                history,
-                promised,
-                blocks: 0,
-                replica_label,
-            };
+            let report =
+                LabelReport { stripe, replica, history, promised, blocks: 0, replica_label };
             return Ok(vec![Command::ReportReplicas { disk, replicas: vec![report] }]);
         }
         // Drop the node's other learners: only one replica per node may be listed, and the recovery

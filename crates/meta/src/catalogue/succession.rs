@@ -64,17 +64,17 @@ impl Catalogue {
     pub fn disk_claim(
         &self,
         incarnation: Incarnation,
-        disk: DriveId,
+        drive: DriveId,
         labels: &[Option<ReplicaLabel>],
     ) -> DiskClaim {
-        if let Some(known) = self.drive(disk) {
+        if let Some(known) = self.drive(drive) {
             let is_replaced = |it: &&Node| it.is_reinstalled() && it.name == lost_name(it.id);
             let owner = self.node(known.node).filter(is_replaced);
             return owner.map_or(DiskClaim::Register, |it| DiskClaim::Inherit(it.id));
         }
         let ours = || labels.iter().flatten().filter(|it| Some(it.cluster) == self.cluster());
         let was_forgotten =
-            |label| self.cluster.forgotten.iter().any(|it| Some(*it) == owner(label, disk));
+            |label| self.cluster.forgotten.iter().any(|it| Some(*it) == owner(label, drive));
         match ours().next() {
             _ if labels.is_empty() => DiskClaim::Register,
             None => DiskClaim::Foreign,

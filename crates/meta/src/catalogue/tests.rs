@@ -383,7 +383,7 @@ fn removing_a_node_or_disk_abandons_its_replicas_of_deleted_volumes() {
     catalogue.apply(&remove(true)).unwrap();
     for n in [2, 3] {
         assert!(catalogue.volume(VOLUME).is_some());
-        catalogue.apply(&Command::RemoveDisk { disk: disk_id(n).drive() }).unwrap();
+        catalogue.apply(&Command::RemoveDisk { drive: disk_id(n).drive() }).unwrap();
     }
     assert!(catalogue.volume(VOLUME).is_none());
 }
@@ -391,10 +391,10 @@ fn removing_a_node_or_disk_abandons_its_replicas_of_deleted_volumes() {
 #[test]
 fn a_disk_with_members_cannot_be_removed_or_registered_by_another_node() {
     let mut catalogue = sample();
-    let remove = Command::RemoveDisk { disk: disk_id(1).drive() };
+    let remove = Command::RemoveDisk { drive: disk_id(1).drive() };
     assert!(matches!(reject(&mut catalogue, &remove), Rejected::HoldsReplicas(_)));
     let moved = Command::PutDisk(DiskSpec { node: node_id(2), ..disk(1) });
-    let elsewhere = Rejected::DiskElsewhere { disk: disk_id(1).drive(), node: node_id(1) };
+    let elsewhere = Rejected::DiskElsewhere { drive: disk_id(1).drive(), node: node_id(1) };
     assert_eq!(reject(&mut catalogue, &moved), elsewhere);
     let stray = Command::PutDisk(DiskSpec { node: node_id(9), ..disk(9) });
     assert_eq!(reject(&mut catalogue, &stray), Rejected::NoNode(node_id(9)));

@@ -109,7 +109,7 @@ impl Catalogue {
             Some(held) if held.node != disk.node => {
                 let from = held.node;
                 if !self.was_name_reassigned(from) {
-                    return Err(Rejected::DiskElsewhere { disk: held.id, node: from });
+                    return Err(Rejected::DiskElsewhere { drive: held.id, node: from });
                 }
                 self.move_disk(disk, from)?;
             }
@@ -119,7 +119,7 @@ impl Catalogue {
             }
         }
         for report in replicas {
-            if let Ok((mut volume, mut stripe)) = self.active_stripe(report.volume) {
+            if let Ok((mut volume, mut stripe)) = self.active_stripe(report.stripe) {
                 self.learn(&mut volume, &mut stripe, disk, report);
                 volume.put_stripe(stripe);
                 volume.settle_recovered_minimum();
@@ -216,11 +216,11 @@ impl Catalogue {
         member: ReplicaMember,
         floor: Epoch,
     ) -> Result<CommandOutcome, Rejected> {
-        let id = report.volume.volume();
+        let id = report.stripe.volume();
         if self.volume(id).is_some_and(|it| it.phase == LifecyclePhase::Deleting) {
             return Err(Rejected::Deleting(id));
         }
-        if let Some(held) = self.stripe(report.volume) {
+        if let Some(held) = self.stripe(report.stripe) {
             return Ok(CommandOutcome::Volume(held.summary()));
         }
         self.check_volume_limit()?;
@@ -255,8 +255,8 @@ impl Catalogue {
         let logged_bytes = (report.blocks * BLOCK_BYTES as u64).max(BLOCK_BYTES as u64);
         let replica_label = report.replica_label.as_ref();
         VolumeSummary {
-            id: report.volume,
-            name: self.free_name(replica_label, report.volume.volume()),
+            id: report.stripe,
+            name: self.free_name(replica_label, report.stripe.volume()),
             size_bytes: replica_label
                 .map_or(0, |replica_label| replica_label.size_bytes)
                 .max(logged_bytes),

@@ -24,8 +24,8 @@ impl Catalogue {
     /// Checks that the disk of a new replica exists and belongs to the replica's node.
     pub(super) fn check_location(&self, member: &ReplicaMember) -> Result<(), Rejected> {
         match self.known_part(member.disk)?.drive {
-            disk if disk.node == member.node => Ok(()),
-            disk => Err(Rejected::DiskElsewhere { disk: disk.id, node: disk.node }),
+            drive if drive.node == member.node => Ok(()),
+            drive => Err(Rejected::DiskElsewhere { drive: drive.id, node: drive.node }),
         }
     }
 

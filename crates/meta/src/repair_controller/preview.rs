@@ -71,8 +71,8 @@ fn drain_as_observed(
             Command::SetSchedulingState { node, state: SchedulingState::Draining },
             MoveReason::Drained,
         ),
-        TagOwner::Disk(disk) => {
-            (Command::DrainDisk { disk, draining: true }, MoveReason::DiskDrained)
+        TagOwner::Disk(drive) => {
+            (Command::DrainDisk { drive, draining: true }, MoveReason::DiskDrained)
         }
     };
     let mut drained = catalogue.clone();

@@ -76,8 +76,8 @@ impl Controller for DiskChecks {
         self.checks.collect();
         self.not_before.extend(self.reopens.collect());
         self.not_before.retain(|_, at| *at > Some(Instant::now()));
-        for (disk, config) in self.monitor.disks.open_disks() {
-            self.checks.start(disk, self.monitor.clone().check(disk, config));
+        for (drive, config) in self.monitor.disks.open_disks() {
+            self.checks.start(drive, self.monitor.clone().check(drive, config));
         }
         for UnopenedDisk { config, .. } in self.monitor.disks.unopened() {
             if !self.not_before.contains_key(&config.path) {
@@ -100,56 +100,56 @@ impl DiskMonitor {
         DiskChecks { monitor: self, store, checks, reopens, not_before }
     }
 
-    async fn check(self, disk: DriveId, config: DiskConfig) {
-        let was_reported = self.disks.fault(disk).is_some();
+    async fn check(self, drive: DriveId, config: DiskConfig) {
+        let was_reported = self.disks.fault(drive).is_some();
         // A new fault must be seen twice, because udev removes and recreates links.
         let probes = Retry::every(CHECK_INTERVAL).at_most(if was_reported { 1 } else { 2 });
-        let found = probes.run(|_| true, || async { self.probe(disk, &config).await.transpose() });
+        let found = probes.run(|_| true, || async { self.probe(drive, &config).await.transpose() });
         let found = found.await.transpose();
         let path = config.path.display();
         let fault = match found {
             None => return,
             Some(Ok(extent)) => {
                 if was_reported {
-                    self.disks.set_fault(disk, None);
-                    tracing::info!(%disk, %path, "the disk's files are back in place");
+                    self.disks.set_fault(drive, None);
+                    tracing::info!(disk = %drive, %path, "the disk's files are back in place");
                     self.cluster.events.record(format!("disk {path}: its files are back in place"));
                 }
-                return self.resize(disk, &config, &extent).await;
+                return self.resize(drive, &config, &extent).await;
             }
             Some(Err(fault)) => fault,
         };
         let cause = format!("the node cannot reopen this disk after a restart: {fault}");
         let report = |what: &str| {
-            tracing::error!(%disk, %path, "the disk has a fault: {what}");
+            tracing::error!(disk = %drive, %path, "the disk has a fault: {what}");
             self.cluster.events.record(format!("disk {path}: {what}"));
         };
         if !was_reported {
             report(&cause);
-            self.disks.set_fault(disk, Some(cause.clone()));
+            self.disks.set_fault(drive, Some(cause.clone()));
         }
         // The fault is published before this node asks the others. Of several nodes that lose their
         // files at once, the last to ask therefore sees all faults and keeps serving. The remedy
         // depends on their answers, so it is reported only then.
         let has_lost_data = matches!(fault, BackingFault::Truncated { .. });
-        let is_dispensable = was_reported && !has_lost_data && self.is_dispensable(disk).await;
-        let known = self.disks.fault(disk).filter(|_| was_reported);
+        let is_dispensable = was_reported && !has_lost_data && self.is_dispensable(drive).await;
+        let known = self.disks.fault(drive).filter(|_| was_reported);
         match plan::respond(&cause, known.as_deref(), has_lost_data, is_dispensable) {
             Some(Response::Retire(remedy)) => {
                 report(remedy);
-                self.retire(disk, cause).await;
+                self.retire(drive, cause).await;
             }
             Some(Response::KeepServing(fault)) => {
                 report(&fault);
-                self.disks.set_fault(disk, Some(fault));
+                self.disks.set_fault(drive, Some(fault));
             }
             None => {}
         }
     }
 
-    async fn retire(&self, disk: DriveId, cause: String) {
-        self.disks.set_fault(disk, Some(cause.clone()));
-        for (part, cause) in disk.parts().zip(std::iter::repeat(cause)) {
+    async fn retire(&self, drive: DriveId, cause: String) {
+        self.disks.set_fault(drive, Some(cause.clone()));
+        for (part, cause) in drive.parts().zip(std::iter::repeat(cause)) {
             let shard = self.cluster.shard.of_disk(part);
             // The reconciler reports a shard that has stopped.
             let _ = shard.run(move |shard| async move { shard.fail_disk(part, cause) }).await;
@@ -159,11 +159,11 @@ impl DiskMonitor {
     /// Returns `None` if the disk is closed or has failed, or if the check was inconclusive.
     async fn probe(
         &self,
-        disk: DriveId,
+        drive: DriveId,
         config: &DiskConfig,
     ) -> Option<Result<DiskSize, BackingFault>> {
         let mut files = Vec::new();
-        for part in disk.parts() {
+        for part in drive.parts() {
             files.extend(
                 self.cluster
                     .shard
@@ -174,28 +174,28 @@ impl DiskMonitor {
             );
         }
         let config = config.clone();
-        self.disks.set_check_began(disk, Some(Instant::now()));
-        let inspected = spawn_blocking(move || inspect(&files, disk, &config)).await;
-        self.disks.set_check_began(disk, None);
+        self.disks.set_check_began(drive, Some(Instant::now()));
+        let inspected = spawn_blocking(move || inspect(&files, drive, &config)).await;
+        self.disks.set_check_began(drive, None);
         match inspected.ok()? {
             Err(BackingFault::Inaccessible(_, error)) if is_exhaustion(&error) => None,
             found => Some(found),
         }
     }
 
-    async fn is_dispensable(&self, disk: DriveId) -> bool {
+    async fn is_dispensable(&self, drive: DriveId) -> bool {
         let catalogue = self.cluster.catalogue();
         let reports = self.cluster.reports(&Scope::everything(self.cluster.node_ids())).await;
-        plan::is_dispensable(&catalogue, &reports, disk)
+        plan::is_dispensable(&catalogue, &reports, drive)
     }
 
     /// Follows the size of the device or file system. The reconciler registers the new capacity.
-    async fn resize(&self, disk: DriveId, config: &DiskConfig, extent: &DiskSize) {
-        let Some((before, _)) = self.disks.capacity_and_open_time(disk) else { return };
-        self.disks.set_underlying_bytes(disk, extent.free_bytes);
+    async fn resize(&self, drive: DriveId, config: &DiskConfig, extent: &DiskSize) {
+        let Some((before, _)) = self.disks.capacity_and_open_time(drive) else { return };
+        self.disks.set_underlying_bytes(drive, extent.free_bytes);
         if let (Some(bytes), limit) = (extent.device_bytes, config.capacity_bytes) {
             // Only an undivided device has a fixed size in its store.
-            let part = disk.first_part();
+            let part = drive.first_part();
             let enlarged = self.cluster.shard.of_disk(part).run(move |shard| async move {
                 shard.enlarge_disk(part, bytes, limit);
             });
@@ -203,7 +203,7 @@ impl DiskMonitor {
             let _ = enlarged.await;
         }
         if plan::is_resized(before, extent.capacity_bytes, extent.device_bytes.is_some()) {
-            self.disks.set_capacity(disk, extent.capacity_bytes);
+            self.disks.set_capacity(drive, extent.capacity_bytes);
             let (path, from, to) =
                 (config.path.display(), before >> 20, extent.capacity_bytes >> 20);
             self.cluster
@@ -231,16 +231,16 @@ impl DiskMonitor {
         // Ignore `--overwrite`, which must not take effect during an automatic reopen.
         let store = StoreConfig { overwrite: Vec::new(), ..store };
         match self.try_open(config, store).await {
-            Ok(disk) => {
+            Ok(drive) => {
                 let what =
-                    if self.disks.has_all_parts(disk) { "is" } else { "its intact parts are" };
+                    if self.disks.has_all_parts(drive) { "is" } else { "its intact parts are" };
                 self.cluster
                     .events
                     .record(format!("disk {}: {what} back in service", path.display()));
                 let opened = self.known_disks.clone();
-                if let Ok(Err(error)) = spawn_blocking(move || opened.record([(path, disk)])).await
+                if let Ok(Err(error)) = spawn_blocking(move || opened.record([(path, drive)])).await
                 {
-                    tracing::warn!(%disk, %error, "cannot record the disk's path");
+                    tracing::warn!(disk = %drive, %error, "cannot record the disk's path");
                 }
                 None
             }
@@ -281,12 +281,12 @@ impl DiskMonitor {
 
 fn inspect(
     files: &[BackingFile],
-    disk: DriveId,
+    drive: DriveId,
     config: &DiskConfig,
 ) -> Result<DiskSize, BackingFault> {
     files.iter().try_for_each(BackingFile::check)?;
     let inaccessible = |error| BackingFault::Inaccessible(config.path.clone(), error);
-    if !disk_ids_at(&config.path).map_err(inaccessible)?.contains(&disk.first_part()) {
+    if !disk_ids_at(&config.path).map_err(inaccessible)?.contains(&drive.first_part()) {
         return Err(inaccessible(io::Error::other("its superblocks were overwritten")));
     }
     DiskSize::of(config).map_err(inaccessible)

@@ -76,14 +76,16 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
         | PeerQuery::Portal
         | PeerQuery::Portals
         | PeerQuery::Exposure => unreachable!("the node's state answers {question:?}"),
-        PeerQuery::Hold { volume, replica, elapsed_ms: for_ms } => {
+        PeerQuery::Hold { stripe: volume, replica, elapsed_ms: for_ms } => {
             hold(&context.cluster, volume, replica, for_ms).await
         }
-        PeerQuery::Release { volume, replica } => release(&context.cluster, volume, replica).await,
-        PeerQuery::Digest { volume, replica, at, from, count } => {
+        PeerQuery::Release { stripe: volume, replica } => {
+            release(&context.cluster, volume, replica).await
+        }
+        PeerQuery::Digest { stripe: volume, replica, at, from, count } => {
             digest(&context.cluster, volume, replica, at, from, count).await
         }
-        PeerQuery::Snapshot { volume, query } => {
+        PeerQuery::Snapshot { stripe: volume, query } => {
             super::snapshots::answer(&context.cluster, volume, query)
                 .await
                 .map(PeerResponse::Snapshot)
@@ -118,10 +120,10 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
         PeerQuery::Events { since_ms } => {
             Ok(PeerResponse::Events(context.cluster.events.since(since_ms)))
         }
-        PeerQuery::RebuildProgress { volume } => {
+        PeerQuery::RebuildProgress { stripe: volume } => {
             rebuild_progress(&context.cluster, volume).await.map(PeerResponse::RebuildProgress)
         }
-        PeerQuery::SurvivingState { volume, replica } => {
+        PeerQuery::SurvivingState { stripe: volume, replica } => {
             surviving_state(&context.cluster, volume, replica)
                 .await
                 .map(PeerResponse::SurvivingState)
@@ -147,11 +149,11 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
             let added = crate::api::disks::add_for_peer(context, add).await;
             added.map(PeerResponse::DiskAdded).map_err(AnswerError::Disk)
         }
-        PeerQuery::RemoveDisk { disk } => {
-            let removed = crate::api::disks::remove_for_peer(context, disk).await;
+        PeerQuery::RemoveDisk { drive } => {
+            let removed = crate::api::disks::remove_for_peer(context, drive).await;
             removed.map(|()| PeerResponse::Done).map_err(AnswerError::Disk)
         }
-        PeerQuery::Scrub { volume, begin } => {
+        PeerQuery::Scrub { stripe: volume, begin } => {
             if begin {
                 context.scrubs.request(volume);
             }
@@ -295,7 +297,7 @@ fn local_disk(context: &NodeContext, disk: &DiskStatus) -> DiskReport {
 
 fn local_replicas(disk: &DiskStatus) -> impl Iterator<Item = ReplicaReport> {
     disk.replicas.iter().map(|replica| ReplicaReport {
-        volume: replica.stripe,
+        stripe: replica.stripe,
         replica: replica.replica,
         disk: disk.disk,
         blocks: replica.blocks,
@@ -311,7 +313,7 @@ fn local_engine(context: &NodeContext, volume: &VolumeStatus) -> EngineReport {
     let counters = volume.counters;
     let geometry = context.exports.geometry(volume.volume.volume());
     EngineReport {
-        volume: volume.volume,
+        stripe: volume.volume,
         state: match (volume.state, &volume.stopped) {
             (StateName::Serving, None) => VolumeState::Serving,
             (state, None) => VolumeState::Other(state.to_string()),
@@ -363,7 +365,7 @@ pub(super) async fn disk_of(
 ) -> Result<ReplicaReport, AnswerError> {
     let shard = cluster.shard.status_of(vec![stripe]).await?;
     let mut held = shard.disks.iter().flat_map(local_replicas);
-    held.find(|held| (held.volume, held.replica) == (stripe, replica)).ok_or(AnswerError::NoReplica)
+    held.find(|held| (held.stripe, held.replica) == (stripe, replica)).ok_or(AnswerError::NoReplica)
 }
 
 async fn hold(

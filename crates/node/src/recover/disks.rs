@@ -85,7 +85,7 @@ fn is_same(one: &std::path::Path, other: &std::path::Path) -> bool {
 
 fn label_report(left: &InventoriedReplica) -> LabelReport {
     LabelReport {
-        volume: left.stripe,
+        stripe: left.stripe,
         replica: left.replica,
         history: left.history,
         promised: left.promised,
@@ -113,7 +113,7 @@ pub(super) fn uncertain(export: &CatalogueExport, found: &[ScannedDisk]) -> Vec<
     let catalogue = export.catalogue();
     let mut warnings = Vec::new();
     for held in found.iter().flat_map(|found| &found.disk.replicas) {
-        match catalogue.stripe(held.volume) {
+        match catalogue.stripe(held.stripe) {
             Some(stripe) => warnings.extend(compared(export, stripe, held)),
             None => {
                 let name = held
@@ -124,7 +124,7 @@ pub(super) fn uncertain(export: &CatalogueExport, found: &[ScannedDisk]) -> Vec<
                     "this node has a replica of volume {}{}, which is not in the catalogue \
                      because it was created later or deleted; once the cluster is running, \
                      `holdfast volume adopt` restores it",
-                    held.volume.volume(),
+                    held.stripe.volume(),
                     name.unwrap_or_default()
                 ));
             }

@@ -105,8 +105,8 @@ async fn holders(
     let mut poll = Retry::every(POLL_INTERVAL);
     while poll.next().await {
         let ask = |copy: ReplicaMember| {
-            let (cluster, volume) = (cluster.clone(), source.id);
-            async move { (copy, cluster.surviving_state(copy.node, volume, copy.replica).await) }
+            let (cluster, stripe) = (cluster.clone(), source.id);
+            async move { (copy, cluster.surviving_state(copy.node, stripe, copy.replica).await) }
         };
         let answers = search.take_unsure().map(ask).collect::<JoinSet<_>>().join_all().await;
         let states = answers.into_iter().filter_map(|(copy, state)| Some((copy, state.ok()?)));

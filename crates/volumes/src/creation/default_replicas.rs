@@ -19,8 +19,8 @@ pub(crate) fn wanted(cluster: &Cluster, catalogue: &Catalogue) -> u8 {
 
 /// The replica count that the volume can start with.
 pub(crate) fn available(catalogue: &Catalogue) -> u8 {
-    let disks = catalogue.drives().filter(|disk| !disk.draining);
-    let nodes = disks.map(|disk| disk.node).filter(|node| {
+    let disks = catalogue.drives().filter(|drive| !drive.draining);
+    let nodes = disks.map(|drive| drive.node).filter(|node| {
         catalogue.node(*node).is_some_and(|it| placement::admission(it).accepts(false))
     });
     nodes.collect::<BTreeSet<_>>().len().clamp(1, MEMBERS_MAX) as u8

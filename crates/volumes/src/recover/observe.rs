@@ -45,7 +45,7 @@ pub(super) async fn stripes(
     let reports = cluster.reports(&Scope::everything(cluster.node_ids())).await;
     let mut held = Vec::new();
     for (node, report) in reports {
-        for ReplicaReport { volume: stripe, replica, disk, .. } in report.replicas {
+        for ReplicaReport { stripe, replica, disk, .. } in report.replicas {
             // A node may still have a stale copy of a disk that another node has taken over.
             if catalogue.part(disk).is_some_and(|known| known.drive.node == node) {
                 held.push((stripe, ReplicaMember { replica, node, disk, ready: true }));
@@ -98,7 +98,7 @@ pub(super) async fn blocks(
     let slots = facts.volume.size_bytes.div_ceil(SLOT_BYTES as u64);
     for from in (0..slots).step_by(DIGEST_SLOTS as usize).map(SlotNo::new) {
         let (replica, at, count) = (kept.at.replica, found.commit, DIGEST_SLOTS);
-        let query = PeerQuery::Digest { volume: stripe, replica, at, from, count };
+        let query = PeerQuery::Digest { stripe, replica, at, from, count };
         match timeout_at(until.into(), cluster.query(kept.at.node, query, CHECK_MAX)).await {
             Ok(Ok(PeerResponse::Digest(_))) => {}
             Ok(Ok(PeerResponse::Corrupt(block))) => return Blocks::Corrupt(block),

@@ -25,7 +25,7 @@ async fn collect(cluster: &Cluster) -> OrphansByVolume {
         // Earlier releases do not support this query.
         if let Ok(PeerResponse::Orphans(orphans)) = answer {
             for orphan in orphans {
-                found.entry(orphan.label.volume.volume()).or_default().push((node, orphan));
+                found.entry(orphan.label.stripe.volume()).or_default().push((node, orphan));
             }
         }
     }
@@ -33,7 +33,7 @@ async fn collect(cluster: &Cluster) -> OrphansByVolume {
         // Within each stripe, the replica with the most recent label comes first.
         orphans.sort_by_key(|(node, OrphanReplica { label: report, .. })| {
             let rank = report.replica_label.as_ref().map(|replica_label| replica_label.rank());
-            (report.volume, std::cmp::Reverse((rank, report.promised)), *node)
+            (report.stripe, std::cmp::Reverse((rank, report.promised)), *node)
         });
     }
     found

@@ -134,7 +134,7 @@ impl Observer {
             let in_sync = members
                 .filter(|it| is_in_sync(it, engine.commit) && !observed.lost.contains(&it.replica));
             let in_sync = in_sync.map(|it| it.replica).collect();
-            observed.served.insert(engine.volume, in_sync);
+            observed.served.insert(engine.stripe, in_sync);
         }
         avoid_unfit_nodes((states, &paths), catalogue, stripes, &mut observed);
         observed

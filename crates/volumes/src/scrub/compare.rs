@@ -54,10 +54,10 @@ impl ComparedReplica {
         let (stripe, replica) = (self.stripe, self.replica);
         let (ask, within) = match question {
             WalkRequest::Hold => {
-                (PeerQuery::Hold { volume: stripe, replica, elapsed_ms: HOLD_MS }, QUERY_TIMEOUT)
+                (PeerQuery::Hold { stripe, replica, elapsed_ms: HOLD_MS }, QUERY_TIMEOUT)
             }
             WalkRequest::Digest { at, from, count } => {
-                (PeerQuery::Digest { volume: stripe, replica, at, from, count }, READ_MAX)
+                (PeerQuery::Digest { stripe, replica, at, from, count }, READ_MAX)
             }
             WalkRequest::SnapshotDigest {
                 of: SnapshotSlots { id: snapshot, above },
@@ -65,7 +65,7 @@ impl ComparedReplica {
                 count,
             } => {
                 let query = SnapshotQuery::Digest { replica, snapshot, above, from, count };
-                (PeerQuery::Snapshot { volume: stripe, query }, READ_MAX)
+                (PeerQuery::Snapshot { stripe, query }, READ_MAX)
             }
         };
         // A query to this node has no timeout of its own, and its disk may hang.
@@ -93,7 +93,7 @@ impl ComparedReplica {
     async fn release(self) {
         let (stripe, replica) = (self.stripe, self.replica);
         // If the node is unreachable, the hold expires on its own.
-        let _ = self.ask(PeerQuery::Release { volume: stripe, replica }, QUERY_TIMEOUT).await;
+        let _ = self.ask(PeerQuery::Release { stripe, replica }, QUERY_TIMEOUT).await;
     }
 }
 

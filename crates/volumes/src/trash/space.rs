@@ -204,8 +204,8 @@ async fn open_requests(cluster: &Cluster) -> RoomRequests {
         let is_open = match room {
             _ if at.elapsed() >= REQUEST_MAX => false,
             Room::Replica(_) | Room::Reservation(_) | Room::Restore(_) => true,
-            Room::Snapshot(volume) => {
-                matches!(cluster.shard.has_space_for_snapshot(disk, volume).await, Ok(false))
+            Room::Snapshot(stripe) => {
+                matches!(cluster.shard.has_space_for_snapshot(disk, stripe).await, Ok(false))
             }
         };
         if is_open {

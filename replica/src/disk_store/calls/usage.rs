@@ -94,11 +94,11 @@ impl DiskStore {
         self.disk_space_of(&self.storage.store.volumes().map(|it| it.stripe).collect::<Vec<_>>())
     }
 
-    /// Like [`Self::disk_space`], but lists only the replicas of `volumes`.
+    /// Like [`Self::disk_space`], but lists only the replicas of `stripes`.
     #[must_use]
-    pub fn disk_space_of(&self, volumes: &[StripeId]) -> DiskSpace {
+    pub fn disk_space_of(&self, stripes: &[StripeId]) -> DiskSpace {
         let store = &self.storage.store;
-        let used = store.used_blocks(volumes).into_iter();
+        let used = store.used_blocks(stripes).into_iter();
         let owed = self.storage.earmarks.owed().iter();
         let owed: BTreeMap<_, _> = owed
             .filter_map(|(id, slots)| Some((store.volume(*id)?.replica, slot_bytes(*slots))))

@@ -157,15 +157,15 @@ impl Daemon {
                 let nearly_full = set.nearly_full.unwrap_or(FillLimits::default().nearly_full);
                 let full = set.full.unwrap_or(FillLimits::default().full);
                 Command::SetFillLimits {
-                    disk: DISK.drive(),
+                    drive: DISK.drive(),
                     limits: Some(FillLimits { nearly_full, full }),
                 }
             }
-            Call::drain_disk(_) => Command::DrainDisk { disk: DISK.drive(), draining: true },
+            Call::drain_disk(_) => Command::DrainDisk { drive: DISK.drive(), draining: true },
             Call::cancel_disk_drain(_) => {
-                Command::DrainDisk { disk: DISK.drive(), draining: false }
+                Command::DrainDisk { drive: DISK.drive(), draining: false }
             }
-            Call::remove_disk(_) => Command::RemoveDisk { disk: DISK.drive() },
+            Call::remove_disk(_) => Command::RemoveDisk { drive: DISK.drive() },
             Call::join(_) => return Err(ErrorBody::new(ErrorCode::Conflict, "already joined", "")),
             _ => return Ok(None),
         }))

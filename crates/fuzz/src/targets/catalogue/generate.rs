@@ -87,7 +87,7 @@ pub(super) fn command(input: &mut Input<'_>, known: &KnownIds) -> Command {
                 capacity_bytes: input.u64(),
             })
         }
-        4 => Command::RemoveDisk { disk: input.pick(&known.disks).0.drive() },
+        4 => Command::RemoveDisk { drive: input.pick(&known.disks).0.drive() },
         5 => {
             let count = 1 + input.below(4);
             let first = input.u8();

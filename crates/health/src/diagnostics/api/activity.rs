@@ -90,7 +90,7 @@ impl ClusterLoad {
         let mut active = BTreeMap::<VolumeId, RateSum>::new();
         for sample in nodes.values().flatten() {
             for volume in &sample.volumes {
-                active.entry(volume.volume.volume()).or_default().add(volume, sample.interval_us);
+                active.entry(volume.stripe.volume()).or_default().add(volume, sample.interval_us);
             }
         }
         Self { at_ms: clock::now().as_millis() as u64, nodes, active }
@@ -132,7 +132,7 @@ impl ClusterLoad {
         let mut nodes: Vec<_> =
             catalogue.active_nodes().map(|node| self.node(&catalogue, node)).collect();
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let mut disks: Vec<_> = catalogue.drives().map(|disk| self.disk(context, disk)).collect();
+        let mut disks: Vec<_> = catalogue.drives().map(|drive| self.disk(context, drive)).collect();
         disks.sort_by(|a, b| (&a.node, &a.path).cmp(&(&b.node, &b.path)));
         let counts = health.summary.volumes;
         Activity {
@@ -161,7 +161,7 @@ impl ClusterLoad {
         let volume = catalogue.volume(id)?;
         let nodes: BTreeSet<NodeId> = volume.copies().map(|replica| replica.node).collect();
         let rebuilds = nodes.into_iter().filter_map(|node| {
-            let stripes = self.sample(node)?.rebuilds.iter().filter(|it| it.volume.volume() == id);
+            let stripes = self.sample(node)?.rebuilds.iter().filter(|it| it.stripe.volume() == id);
             let rebuild = stripes.clone().next()?;
             Some(RebuildActivity {
                 node: name_of(&context.cluster, node),
@@ -191,7 +191,7 @@ impl ClusterLoad {
             engines: shard.engines,
             disks: shard.disks,
         });
-        let disks = catalogue.drives().filter(|disk| disk.node == node.id);
+        let disks = catalogue.drives().filter(|drive| drive.node == node.id);
         NodeActivity {
             name: node.name.clone(),
             zone: node.zone.clone(),
@@ -201,20 +201,20 @@ impl ClusterLoad {
             cpu_wait_percent: cpu.map(|cpu| percent(cpu.wait_us)),
             shards: shards.collect(),
             engines: catalogue.engine_count(node.id) as u64,
-            replicas: disks.map(|disk| catalogue.drive_replicas(disk.id) as u64).sum(),
+            replicas: disks.map(|drive| catalogue.drive_replicas(drive.id) as u64).sum(),
             io: RateSum::of(sample).rates(),
         }
     }
 
-    fn disk(&self, context: &HealthContext, disk: &Drive) -> DiskActivity {
+    fn disk(&self, context: &HealthContext, drive: &Drive) -> DiskActivity {
         let known = DiskActivity {
-            id: disk.id.to_string(),
-            node: name_of(&context.cluster, disk.node),
-            path: disk.path.clone(),
+            id: drive.id.to_string(),
+            node: name_of(&context.cluster, drive.node),
+            path: drive.path.clone(),
             ..DiskActivity::default()
         };
-        let Some(sample) = self.sample(disk.node) else { return known };
-        let Some(live) = sample.disks.iter().find(|live| live.disk == disk.id) else {
+        let Some(sample) = self.sample(drive.node) else { return known };
+        let Some(live) = sample.disks.iter().find(|live| live.drive == drive.id) else {
             let failure = Some("its node has not opened the disk".to_owned());
             return DiskActivity { failure, ..known };
         };

@@ -122,8 +122,8 @@ async fn measure(
     );
     for (((node, probe), caches), memory) in probed.iter().zip(probes).zip(caches).zip(memory) {
         let Some(node) = evidence.nodes.get_mut(node) else { continue };
-        if let Ok(DiagnosticsResponse::ShortOfMemory(disks)) = memory {
-            node.short_of_memory = disks;
+        if let Ok(DiagnosticsResponse::ShortOfMemory(drives)) = memory {
+            node.short_of_memory = drives;
         }
         if let Ok(DiagnosticsResponse::MapCaches(caches)) = caches {
             node.map_caches = caches;
@@ -152,7 +152,7 @@ fn add_load(evidence: &mut Evidence, catalogue: &Catalogue, node: NodeId, sample
     let rate = |count: u64| count.saturating_mul(1_000_000) / sample.interval_us.max(1);
     evidence.rebuilds.extend(sample.rebuilds.iter().filter_map(|rebuild| {
         Some(RebuildEvidence {
-            volume: rebuild.volume,
+            stripe: rebuild.stripe,
             node,
             source: rebuild.source,
             progress: rebuild_progress::to_api(rebuild.progress)?,
@@ -161,7 +161,7 @@ fn add_load(evidence: &mut Evidence, catalogue: &Catalogue, node: NodeId, sample
     // The stripes of a volume that share a shard are one neighbour.
     let mut loads = std::collections::BTreeMap::<_, (u64, u64)>::new();
     for stripe in &sample.volumes {
-        let (requests, bytes) = loads.entry((stripe.volume.volume(), stripe.shard)).or_default();
+        let (requests, bytes) = loads.entry((stripe.stripe.volume(), stripe.shard)).or_default();
         *requests = requests.saturating_add(stripe.io.requests());
         *bytes = bytes.saturating_add(stripe.io.bytes());
     }

@@ -271,10 +271,10 @@ pub(super) fn common_ends(
 
 /// A failed disk may still serve, and the evidence may cover only some of its volumes. The advice is
 /// therefore never to give it up before the cluster has let go of it (ADR 0101).
-fn failed_disk_remedy(evidence: &Evidence, disk: DriveId, node: &str) -> String {
+fn failed_disk_remedy(evidence: &Evidence, drive: DriveId, node: &str) -> String {
     let has_no_other_copy = |volume: &&StripeEvidence| {
-        volume.replicas.iter().any(|it| it.disk == disk && it.voter)
-            && !volume.replicas.iter().any(|it| it.disk != disk && it.is_in_sync())
+        volume.replicas.iter().any(|it| it.drive == drive && it.voter)
+            && !volume.replicas.iter().any(|it| it.drive != drive && it.is_in_sync())
     };
     let shown = evidence.volumes.iter().filter(|it| it.is_shown);
     let names: BTreeSet<&str> =
@@ -290,7 +290,7 @@ fn failed_disk_remedy(evidence: &Evidence, disk: DriveId, node: &str) -> String 
          Replicas that have a readable copy are rebuilt as soon as another disk can take them \
          (`holdfast disk add`). Keep the disk and its contents until its volumes are healthy, and \
          then run `{remove_disk}`.",
-        remove_disk = advice::remove_disk(&disk)
+        remove_disk = advice::remove_disk(&drive)
     )
 }
 

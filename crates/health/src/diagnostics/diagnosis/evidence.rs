@@ -145,7 +145,7 @@ pub(crate) struct StripeEvidence {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicaEvidence {
     pub(crate) node: NodeId,
-    pub(crate) disk: DriveId,
+    pub(crate) drive: DriveId,
     /// Its part of the drive has no space.
     pub(crate) is_part_full: bool,
     pub(crate) voter: bool,
@@ -157,7 +157,7 @@ pub(crate) struct ReplicaEvidence {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RebuildEvidence {
-    pub(crate) volume: StripeId,
+    pub(crate) stripe: StripeId,
     pub(crate) node: NodeId,
     pub(crate) source: Option<NodeId>,
     pub(crate) progress: FillStatus,
@@ -208,7 +208,7 @@ impl StripeEvidence {
         match component {
             Component::Cluster => false,
             Component::Node(node) => self.nodes().any(|used| used == node),
-            Component::Disk(disk) => self.replicas.iter().any(|replica| replica.disk == disk),
+            Component::Disk(drive) => self.replicas.iter().any(|replica| replica.drive == drive),
         }
     }
 }

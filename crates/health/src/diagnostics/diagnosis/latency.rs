@@ -321,15 +321,15 @@ pub(super) fn bandwidth(report: &mut Report<'_>, volume: &StripeEvidence) {
     let remotes = || trace.members.iter().filter(|member| member.node != engine);
     let is_saturated = |member: &MemberTrace| member.backlog_percent >= BACKLOG_PERCENT_MIN;
     // If one connection drains freely, the engine's own link is not the limit.
-    let is_in_sync = |disk| volume.replicas.iter().any(|it| it.disk == disk && it.is_in_sync());
-    let has_free_peer = remotes().any(|it| it.backlog_percent < 25 && is_in_sync(it.disk));
+    let is_in_sync = |drive| volume.replicas.iter().any(|it| it.drive == drive && it.is_in_sync());
+    let has_free_peer = remotes().any(|it| it.backlog_percent < 25 && is_in_sync(it.drive));
     for member in remotes().filter(|member| is_saturated(member)) {
         let receiver = evidence.probe(member.node).and_then(CpuFractions::of);
         let component = Component::Node(member.node);
         if receiver.is_none_or(|fractions| fractions.demand() >= 0.5)
             || report.blames(Component::Node(engine), &[Cause::NetworkPartition])
             || report.blames(component, &[Cause::SlowNetwork, Cause::NetworkPartition])
-            || report.blames(Component::Disk(member.disk), &[Cause::SlowDisk, Cause::DiskFull])
+            || report.blames(Component::Disk(member.drive), &[Cause::SlowDisk, Cause::DiskFull])
         {
             continue;
         }

@@ -34,7 +34,10 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (Some(engine), Some(trace)) = (volume.engine, evidence.trace(volume)) else { return };
     let waiting = trace.members.iter().filter(|it| it.log_wait_percent >= LOG_WAIT_PERCENT_MIN);
     let (short, full): (Vec<&MemberTrace>, Vec<&MemberTrace>) = waiting.partition(|member| {
-        evidence.nodes.get(&member.node).is_some_and(|it| it.short_of_memory.contains(&member.disk))
+        evidence
+            .nodes
+            .get(&member.node)
+            .is_some_and(|it| it.short_of_memory.contains(&member.drive))
     });
     if let Some(worst) = short.iter().max_by_key(|member| member.log_wait_percent) {
         let nodes = evidence.names(short.iter().map(|member| member.node));
@@ -43,7 +46,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         let draft = Draft::new(
             Cause::Limit,
             Severity::Warning,
-            Component::Disk(worst.disk),
+            Component::Disk(worst.drive),
             summary,
         )
         .fact("waiting for memory", format!("{} % of the time", worst.log_wait_percent))
@@ -60,13 +63,13 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         let summary =
             format!("Writes to volume {name} wait because the write-ahead log is full on {nodes}.");
         let waits = blocking().map(|member| {
-            let label = format!("waiting for the log of {}", evidence.disk_name(member.disk));
+            let label = format!("waiting for the log of {}", evidence.disk_name(member.drive));
             measurement(label, format!("{} % of the time", member.log_wait_percent))
         });
         let draft = Draft::new(
             Cause::LogFull,
             Severity::Warning,
-            Component::Disk(worst.disk),
+            Component::Disk(worst.drive),
             summary,
         )
         .facts(waits)
@@ -127,13 +130,13 @@ pub(super) fn map_caches(report: &mut Report<'_>) {
     let evidence = report.evidence;
     let percent = |part: u64, whole: u64| part.saturating_mul(100) / whole.max(1);
     for cache in evidence.nodes.values().flat_map(|node| &node.map_caches) {
-        let component = Component::Disk(cache.disk);
+        let component = Component::Disk(cache.drive);
         let missed = percent(cache.misses, cache.hits.saturating_add(cache.misses));
         let is_too_small = cache.map_bytes > cache.limit_bytes
             && percent(cache.used_bytes, cache.limit_bytes) >= WARM_PERCENT_MIN;
         let misses_often = cache.misses >= MISSES_MIN && missed >= MISS_PERCENT_MIN;
         if is_too_small && misses_often && evidence.concerns(component) {
-            let (name, mib) = (evidence.disk_name(cache.disk), cache.map_bytes.div_ceil(1 << 20));
+            let (name, mib) = (evidence.disk_name(cache.drive), cache.map_bytes.div_ceil(1 << 20));
             let summary =
                 format!("Reads from disk {name} wait because its map cache is too small.");
             let draft = Draft::new(Cause::Limit, Severity::Warning, component, summary)
@@ -154,11 +157,11 @@ pub(super) fn map_caches(report: &mut Report<'_>) {
 pub(super) fn competition(report: &mut Report<'_>, volume: &StripeEvidence) {
     let evidence = report.evidence;
     let Some(trace) = evidence.trace(volume).filter(|it| it.io.requests() > 0) else { return };
-    let mut others = evidence.rebuilds.iter().filter(|it| it.volume.volume() != volume.id.volume());
+    let mut others = evidence.rebuilds.iter().filter(|it| it.stripe.volume() != volume.id.volume());
     if let Some(rebuild) = others.find(|it| volume.uses(Component::Node(it.node))) {
         let node = evidence.name(rebuild.node);
         let summary = format!("A replica of another volume is being rebuilt on {node}.");
-        let remedy = match has_paused(evidence, rebuild.volume.volume(), TaskKind::Rebuild) {
+        let remedy = match has_paused(evidence, rebuild.stripe.volume(), TaskKind::Rebuild) {
             true => "That rebuild makes no progress. `holdfast status` shows what to do about it.",
             false => "No action is needed. Latency may be higher until the rebuild ends.",
         };
@@ -175,8 +178,8 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &StripeEvidence) {
     for (node, probe) in evidence.probes().filter(|(node, _)| volume.uses(Component::Node(*node))) {
         let has_busy_cpu = CpuFractions::of(probe)
             .is_some_and(|it| it.demand() >= SATURATED && it.run >= OWN_WORK_MIN);
-        let has_busy_disk = timings.iter().any(|(disk, timing, _)| {
-            let is_own = volume.replicas.iter().any(|it| (it.node, it.disk) == (node, *disk));
+        let has_busy_disk = timings.iter().any(|(drive, timing, _)| {
+            let is_own = volume.replicas.iter().any(|it| (it.node, it.drive) == (node, *drive));
             is_own && timing.is_queueing(probe)
         });
         // The volumes of other shards use neither the volume's thread nor its disk.

@@ -97,10 +97,10 @@ pub(super) fn cpus(evidence: &Evidence) -> Vec<Measurement> {
 }
 
 pub(super) fn disks(evidence: &Evidence) -> Vec<Measurement> {
-    worst(disk_timings(evidence).into_iter().map(|(disk, timing, _)| {
+    worst(disk_timings(evidence).into_iter().map(|(drive, timing, _)| {
         let value =
             format!("{} operations/s, {} each", timing.operations_per_s, time(timing.latency_us));
-        (timing.latency_us, measurement(format!("disk {}", evidence.disk_name(disk)), value))
+        (timing.latency_us, measurement(format!("disk {}", evidence.disk_name(drive)), value))
     }))
 }
 

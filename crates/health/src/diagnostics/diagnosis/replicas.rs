@@ -66,11 +66,11 @@ impl ReplicaEvidence {
     }
 
     fn components(&self) -> [Component; 2] {
-        [Component::Node(self.node), Component::Disk(self.disk)]
+        [Component::Node(self.node), Component::Disk(self.drive)]
     }
 
     fn lacks_space(&self, evidence: &Evidence) -> bool {
-        let available = evidence.disks.get(&self.disk).and_then(|disk| disk.available_bytes);
+        let available = evidence.disks.get(&self.drive).and_then(|disk| disk.available_bytes);
         self.is_part_full || available.is_some_and(|bytes| bytes < FULL_BELOW_BYTES)
     }
 
@@ -219,7 +219,7 @@ fn space(report: &mut Report<'_>, volume: &StripeEvidence) {
     let voters = || volume.replicas.iter().filter(|replica| replica.voter);
     let lacks_space = |it: &ReplicaEvidence| {
         let shortfall = (
-            holdfast_cluster::peer::Subject::Disk(it.disk),
+            holdfast_cluster::peer::Subject::Disk(it.drive),
             holdfast_cluster::peer::TaskKind::Reservation,
         );
         it.lacks_space(evidence)
@@ -292,10 +292,10 @@ fn out_of_sync(report: &mut Report<'_>, volume: &StripeEvidence, replica: &Repli
         .engine
         .is_some_and(|engine| report.blames(Component::Node(engine), &[Cause::NetworkPartition]));
     let is_explained = report.blames(component, &of_node)
-        || report.blames(Component::Disk(replica.disk), &of_disk)
+        || report.blames(Component::Disk(replica.drive), &of_disk)
         || (engine_is_cut_off && replica.state == ReplicaState::Down);
     let mut rebuilds = evidence.rebuilds.iter();
-    let rebuild = rebuilds.find(|it| (it.volume, it.node) == (volume.id, replica.node));
+    let rebuild = rebuilds.find(|it| (it.stripe, it.node) == (volume.id, replica.node));
     let severity = volume.severity_of_missing_replica();
     let is_rebuilding = replica.is_rebuilding() && !replica.lacks_space(evidence);
     let draft = if is_rebuilding && let Some((cause, remedy)) = stoppage(report, volume, replica) {
@@ -374,7 +374,7 @@ fn stoppage(
     }
     let node = evidence.name(replica.node);
     let is_short =
-        evidence.disks.get(&replica.disk).is_some_and(|it| it.fullness != DiskFullness::Room);
+        evidence.disks.get(&replica.drive).is_some_and(|it| it.fullness != DiskFullness::Room);
     let (cause, first) = if is_short {
         ("makes no progress, and its disk is short of space", format!("Free space on {node}."))
     } else if replica.state.is_current() {
@@ -398,7 +398,7 @@ fn stoppage(
 
 /// Why a replica on `node` is not catching up, and the remedy.
 fn obstacle(evidence: &Evidence, replica: &ReplicaEvidence, node: &str) -> (&'static str, String) {
-    let has_failed = evidence.disks.get(&replica.disk).is_some_and(|disk| disk.failure.is_some());
+    let has_failed = evidence.disks.get(&replica.drive).is_some_and(|disk| disk.failure.is_some());
     let add_disk = format!(
         "The cluster replaces it when another disk can take it. If none can, add a disk to {node} \
          (`holdfast disk add`)."

@@ -52,10 +52,10 @@ pub(super) fn disks(report: &mut Report<'_>) {
     }
 }
 
-pub(super) fn remedy(node: &str, disk: DriveId) -> String {
+pub(super) fn remedy(node: &str, drive: DriveId) -> String {
     format!(
         "Check the device on {node} with `iostat -x`, `smartctl` and the kernel log, and look for \
          other programs that use it. To move its replicas away, run `{drain_disk}`.",
-        drain_disk = advice::drain_disk(&disk)
+        drain_disk = advice::drain_disk(&drive)
     )
 }

@@ -58,7 +58,7 @@ fn healthy() -> Evidence {
             reachable: others.collect(),
             ..ProbeReport::default()
         };
-        let (name, node, disk) = (format!("node{number}"), node(number), disk(number));
+        let (name, node, drive) = (format!("node{number}"), node(number), disk(number));
         let probe = Some(probe);
         evidence
             .nodes
@@ -66,17 +66,22 @@ fn healthy() -> Evidence {
         let (path, available_bytes) = ("/d".to_owned(), Some(1 << 40));
         evidence
             .disks
-            .insert(disk, DiskEvidence { node, path, available_bytes, ..Default::default() });
+            .insert(drive, DiskEvidence { node, path, available_bytes, ..Default::default() });
         volume.replicas.push(ReplicaEvidence {
             is_part_full: false,
             node,
-            disk,
+            drive,
             voter: true,
             state: ReplicaState::Streaming,
             last: None,
             doubt: None,
         });
-        trace.members.push(MemberTrace { node, disk, ack_us: Some(900), ..MemberTrace::default() });
+        trace.members.push(MemberTrace {
+            node,
+            drive,
+            ack_us: Some(900),
+            ..MemberTrace::default()
+        });
     }
     evidence.volumes.push(volume);
     probe(&mut evidence, 1).volumes.push(trace);
@@ -163,7 +168,7 @@ fn a_map_cache_is_blamed_only_if_it_is_full_too_small_and_often_missed() {
         evidence
     };
     let small = MapCacheSample {
-        disk: disk(2),
+        drive: disk(2),
         limit_bytes: 64 << 20,
         used_bytes: 64 << 20,
         map_bytes: 200 << 20,
@@ -178,7 +183,7 @@ fn a_map_cache_is_blamed_only_if_it_is_full_too_small_and_often_missed() {
         MapCacheSample { map_bytes: 60 << 20, ..small },
         MapCacheSample { hits: 30_000, ..small },
         MapCacheSample { hits: 3, misses: 7, ..small },
-        MapCacheSample { disk: disk(9), ..small },
+        MapCacheSample { drive: disk(9), ..small },
     ] {
         assert_problems(&with(harmless), &[]);
     }
@@ -399,7 +404,7 @@ fn the_cluster_has_one_finding_for_all_rebuilds_on_a_node() {
     set_replica(&mut evidence, 3, "catching-up");
     let progress = FillStatus { percent: 25, bytes_per_s: 3 << 19, ..FillStatus::default() };
     evidence.rebuilds.push(RebuildEvidence {
-        volume: DB.first_stripe(),
+        stripe: DB.first_stripe(),
         node: node(3),
         source: None,
         progress,

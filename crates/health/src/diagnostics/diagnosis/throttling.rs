@@ -67,7 +67,7 @@ pub(super) fn zones(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (mut near_us, mut far_us) = (Vec::new(), Vec::new());
     for replica in volume.replicas.iter().filter(|it| it.state == ReplicaState::Streaming) {
         let Some(probe) = evidence.probe(replica.node) else { continue };
-        let work = probe.disks.iter().find(|(disk, _)| *disk == replica.disk);
+        let work = probe.disks.iter().find(|(drive, _)| *drive == replica.drive);
         let timing = work.and_then(|(_, slices)| DiskTiming::of(slices, probe.window_us));
         let side = if zone(replica.node) == zone(engine) { &mut near_us } else { &mut far_us };
         side.push(timing.map_or(0, |it| it.latency_us));

@@ -10,7 +10,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     if volume.not_serving.is_some() || !evidence.long_waits.contains_key(&volume.id) {
         return;
     }
-    let disks = || volume.replicas.iter().map(|replica| Component::Disk(replica.disk));
+    let disks = || volume.replicas.iter().map(|replica| Component::Disk(replica.drive));
     let source = report.failure_at(volume.nodes().map(Component::Node).chain(disks()));
     let is_explained = source.is_some() || disks().any(|it| report.blames(it, &[Cause::SlowDisk]));
     let summary = format!("Volume {name} leaves client requests unanswered.");

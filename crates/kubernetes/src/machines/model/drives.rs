@@ -244,7 +244,7 @@ impl World {
             if self.catalogue.unconfirmed_stripe(volume.first_stripe()).is_some() {
                 let (promised, replica_label) = (Epoch::ZERO, label.clone());
                 let report = LabelReport {
-                    volume: volume.first_stripe(),
+                    stripe: volume.first_stripe(),
                     replica,
                     history: HISTORY,
                     promised,

@@ -12,7 +12,7 @@ impl Catalogue {
     /// state from a replica's label, if the catalogue lacks the origin or the deletion.
     #[must_use]
     pub fn lineage_to_restore(&self, report: &LabelReport) -> Option<Command> {
-        let stripe = report.volume;
+        let stripe = report.stripe;
         let volume = self.stripe(stripe).filter(|it| it.unconfirmed.is_some())?.volume;
         let label = report.replica_label.as_ref()?;
         let (name, mut lineage) = (label.name.clone(), Box::new(label.lineage.clone()));

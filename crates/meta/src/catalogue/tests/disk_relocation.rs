@@ -25,7 +25,7 @@ fn replicas_move_with_their_disk_and_old_engines_are_fenced() {
     // A retry changes nothing, and the previous owner cannot register the disk again.
     catalogue.apply(&bring(3, 3, 4)).unwrap();
     assert_eq!(demo(&catalogue), held);
-    let elsewhere = Rejected::DiskElsewhere { disk: disk_id(3).drive(), node: node_id(4) };
+    let elsewhere = Rejected::DiskElsewhere { drive: disk_id(3).drive(), node: node_id(4) };
     assert_eq!(reject(&mut catalogue, &Command::PutDisk(disk(3))), elsewhere);
     // Another node has already taken the disk.
     assert_eq!(reject(&mut catalogue, &bring(3, 3, 2)), elsewhere);

@@ -10,22 +10,23 @@ fn divided(n: u128) -> DiskSpec {
 #[test]
 fn further_parts_appear_at_level_7_and_then_follow_every_command() {
     let (mut catalogue, spec) = (sample(), divided(4));
-    let (disk, tags) = (spec.id.drive(), crate::Tags::from(["fast".parse().unwrap()]));
+    let (drive, tags) = (spec.id.drive(), crate::Tags::from(["fast".parse().unwrap()]));
     let mut after = |level, command| {
         catalogue.cluster_mut().stored_level = level;
         catalogue.apply(&command).unwrap();
         Vec::from_iter(
-            disk.parts()
+            drive
+                .parts()
                 .filter_map(|part| catalogue.part(part))
                 .map(|it| (it.drive.node, it.drive.draining, it.drive.configured_tags.len())),
         )
     };
     after(FeatureLevel::V6, Command::PutDisk(spec.clone()));
-    assert_eq!(after(FeatureLevel::V6, Command::DrainDisk { disk, draining: true }).len(), 1);
+    assert_eq!(after(FeatureLevel::V6, Command::DrainDisk { drive, draining: true }).len(), 1);
     for (command, expected) in [
         (Command::PutDisk(spec.clone()), (node_id(4), true, 0)),
-        (Command::DrainDisk { disk, draining: false }, (node_id(4), false, 0)),
-        (Command::DeclareTags { owner: TagOwner::Disk(disk), tags }, (node_id(4), false, 1)),
+        (Command::DrainDisk { drive, draining: false }, (node_id(4), false, 0)),
+        (Command::DeclareTags { owner: TagOwner::Disk(drive), tags }, (node_id(4), false, 1)),
         (
             Command::MoveDisk { disk: DiskSpec { node: node_id(1), ..spec }, from: node_id(4) },
             (node_id(1), false, 1),
@@ -33,7 +34,7 @@ fn further_parts_appear_at_level_7_and_then_follow_every_command() {
     ] {
         assert_eq!(after(FeatureLevel::V7, command), [expected; 3]);
     }
-    assert_eq!(after(FeatureLevel::V7, Command::RemoveDisk { disk }), []);
+    assert_eq!(after(FeatureLevel::V7, Command::RemoveDisk { drive }), []);
 }
 
 #[test]

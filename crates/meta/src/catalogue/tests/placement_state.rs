@@ -18,7 +18,7 @@ fn move_replica(generation: u64, n: u128, to: u128) -> Command {
 
 fn assert_no_placement_state(catalogue: &Catalogue) {
     assert!(catalogue.nodes().all(|it| it.configured_tags.is_empty() && it.added_tags.is_empty()));
-    assert!(catalogue.drives().all(|disk| *disk == Drive::from(disk.spec())));
+    assert!(catalogue.drives().all(|drive| *drive == Drive::from(drive.spec())));
     assert!(catalogue.volumes().all(|volume| volume.settings.rules == PlacementRules::default()));
     assert_eq!(catalogue.replica_moves().count(), 0);
     assert_eq!(*catalogue.rebalance(), RebalanceRequest::default());
@@ -147,7 +147,7 @@ fn removing_a_disk_removes_its_placement_state() {
     catalogue.apply(&give(TagOwner::Node(node_id(4)), &["x"], &[])).unwrap();
     let limits = |nearly_full, full| {
         let limits = Some(FillLimits { nearly_full, full });
-        Command::SetFillLimits { disk: disk.drive(), limits }
+        Command::SetFillLimits { drive: disk.drive(), limits }
     };
     for bad in [limits(0, 50), limits(60, 50), limits(50, 101)] {
         assert!(matches!(reject(&mut catalogue, &bad), Rejected::Text(_)), "{bad:?}");

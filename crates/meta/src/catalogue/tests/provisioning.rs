@@ -61,7 +61,7 @@ fn the_limit_is_named_if_it_blocks_a_rebuild_or_a_drain() {
     let cause = cause.unwrap().to_string();
     assert!(cause.contains("overcommitment of 100 %"), "{cause}");
 
-    catalogue.apply(&Command::DrainDisk { disk: disk_id(1).drive(), draining: true }).unwrap();
+    catalogue.apply(&Command::DrainDisk { drive: disk_id(1).drive(), draining: true }).unwrap();
     let stripe = catalogue.volume(VOLUME).unwrap().lowest_stripe();
     assert_eq!(placement::obstacle(&catalogue, stripe).unwrap().to_string(), cause);
 }

@@ -53,14 +53,14 @@ impl RandomCommands {
         let new = self.new_volume(catalogue);
         let rng = &mut self.0;
         let any = catalogue.volumes().choose(rng).map_or(new.id, |it| it.id.first_stripe());
-        let (volume, version) = catalogue
+        let (stripe, version) = catalogue
             .trash()
             .choose(rng)
             .map_or((any, 0), |it| (it.id.first_stripe(), it.trash_version));
         Command::Trash(match rng.random_range(0..8) {
-            0 => TrashChange::Undelete { volume: volume.volume(), name: new.name },
-            1 => TrashChange::Purge { volume: volume.volume(), version, snapshots: Vec::new() },
-            2 => TrashChange::Age(vec![(volume.volume(), version, rng.random())]),
+            0 => TrashChange::Undelete { volume: stripe.volume(), name: new.name },
+            1 => TrashChange::Purge { volume: stripe.volume(), version, snapshots: Vec::new() },
+            2 => TrashChange::Age(vec![(stripe.volume(), version, rng.random())]),
             3 => TrashChange::SetDefault(60),
             _ => TrashChange::Put { volume: any.volume(), now_s: rng.random(), keep_s: 60 },
         })
@@ -84,7 +84,7 @@ impl RandomCommands {
         let change = |command: Command| command.only_if(volume, Precondition::default());
         let attach = |access| Command::Attach { volume, node, access };
         let report = |held: &Volume| LabelReport {
-            volume: held.id.first_stripe(),
+            stripe: held.id.first_stripe(),
             replica,
             history: held.stripes[0].history,
             promised: held.epoch,
@@ -99,7 +99,7 @@ impl RandomCommands {
                 id: disk_id(n + u128::from(flag) * NODES),
                 ..super::disk(n)
             }),
-            4 => Command::RemoveDisk { disk: disk.drive() },
+            4 => Command::RemoveDisk { drive: disk.drive() },
             5 => create(new.name.as_str(), rng.random(), new.set.members),
             kind @ 6..=8 => {
                 let wrapped_key = (kind == 8).then(|| "a".to_owned());
@@ -193,7 +193,7 @@ impl RandomCommands {
                 to: disk,
             },
             47 => Command::SetFillLimits {
-                disk: disk.drive(),
+                drive: disk.drive(),
                 limits: flag.then(FillLimits::default),
             },
             48 => {
@@ -202,7 +202,7 @@ impl RandomCommands {
             }
             49 => Command::Rebalance { volume: (n > 2).then_some(volume), wanted: flag },
             50 => Command::KeepLocal { volume, local: flag },
-            51 => Command::DrainDisk { disk: disk.drive(), draining: flag },
+            51 => Command::DrainDisk { drive: disk.drive(), draining: flag },
             52 => Command::MoveWithinNode { stripe: volume.first_stripe(), generation, member },
             53 | 54 => {
                 let expected = Precondition::attachment(catalogue.attachment_no(volume));

@@ -265,7 +265,7 @@ fn snapshots_survive_the_stored_format_with_their_indexes() {
 fn replica_with_later_epoch(catalogue: &Catalogue) -> crate::LabelReport {
     let (volume, incarnation) = (demo(catalogue), crate::Incarnation::FIRST);
     crate::LabelReport {
-        volume: VOLUME.first_stripe(),
+        stripe: VOLUME.first_stripe(),
         replica: volume.stripes[0].set.members[0].replica,
         history: volume.stripes[0].history,
         promised: volume.epoch.next(),

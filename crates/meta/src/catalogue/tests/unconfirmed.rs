@@ -7,7 +7,7 @@ use crate::{Incarnation, LabelReport, ReplicaLabel};
 fn label_report(catalogue: &Catalogue, n: u128) -> LabelReport {
     let volume = catalogue.volume(VOLUME).unwrap();
     LabelReport {
-        volume: VOLUME.first_stripe(),
+        stripe: VOLUME.first_stripe(),
         replica: replica(n),
         history: volume.stripes[0].history,
         promised: volume.epoch,
@@ -157,7 +157,7 @@ fn a_node_that_lost_its_metadata_reclaims_its_disk_under_a_new_id() {
         disk: disk.clone(),
         replicas: vec![label_report(&old, 2)],
     };
-    let held = Rejected::DiskElsewhere { disk: disk_id(2).drive(), node: node_id(2) };
+    let held = Rejected::DiskElsewhere { drive: disk_id(2).drive(), node: node_id(2) };
     assert_eq!(reject(&mut catalogue, &by(&stranger)), held);
     // The same address and name, under another id.
     let again = NodeSpec { id: node_id(6), ..node(2) };
@@ -198,7 +198,7 @@ fn a_volume_that_only_its_replicas_know_can_be_adopted() {
     // recover from.
     let id = VolumeId::from_u128(2);
     let bare = |n| LabelReport {
-        volume: id.first_stripe(),
+        stripe: id.first_stripe(),
         replica: replica(10 + n),
         replica_label: None,
         ..label_report(&old, n)

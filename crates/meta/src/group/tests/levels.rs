@@ -58,7 +58,7 @@ fn cordon() -> Command {
 }
 
 fn drain() -> Command {
-    Command::DrainDisk { disk: DiskId::from_u128(1).drive(), draining: true }
+    Command::DrainDisk { drive: DiskId::from_u128(1).drive(), draining: true }
 }
 
 #[track_caller]

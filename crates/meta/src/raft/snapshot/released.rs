@@ -178,14 +178,14 @@ pub(super) fn decode(version: u32, body: &[u8]) -> Result<ReplicatedState, Decod
         catalogue.nodes.put(node.id, node);
     }
     for (id, spec) in base.disks {
-        let mut disk = Drive::from(spec);
-        disk.configured_tags =
-            rest.configured_tags.remove(&TagOwner::Disk(disk.id)).unwrap_or_default();
-        disk.added_tags = rest.added_tags.remove(&TagOwner::Disk(disk.id)).unwrap_or_default();
-        disk.fill_limits = rest.fill_limits.remove(&id);
-        disk.parts[0].fullness = rest.fullness.remove(&id).unwrap_or_default();
-        disk.draining = rest.draining.contains(&id);
-        catalogue.merge_drive(disk);
+        let mut drive = Drive::from(spec);
+        drive.configured_tags =
+            rest.configured_tags.remove(&TagOwner::Disk(drive.id)).unwrap_or_default();
+        drive.added_tags = rest.added_tags.remove(&TagOwner::Disk(drive.id)).unwrap_or_default();
+        drive.fill_limits = rest.fill_limits.remove(&id);
+        drive.parts[0].fullness = rest.fullness.remove(&id).unwrap_or_default();
+        drive.draining = rest.draining.contains(&id);
+        catalogue.merge_drive(drive);
     }
     let mut replica_moves: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
     for (replica, ReplicaMove { stripe, to }) in rest.replica_moves {

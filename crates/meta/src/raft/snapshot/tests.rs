@@ -74,7 +74,7 @@ fn commands() -> Vec<Command> {
         },
         Command::Resize { volume, size_bytes: 2 << 30 },
         Command::Resize { volume, size_bytes: 4096 },
-        Command::RemoveDisk { disk: second.disk.drive() },
+        Command::RemoveDisk { drive: second.disk.drive() },
         Command::RemoveNode { node: second.node, force: true },
         Command::RemoveNode { node, force: false },
         Command::Detach { volume: VolumeId::from_u128(0x12) },
@@ -255,7 +255,7 @@ fn placing() -> Vec<Command> {
             to: disk,
         },
         Command::SetFillLimits {
-            disk: disk.drive(),
+            drive: disk.drive(),
             limits: Some(FillLimits { nearly_full: 70, full: 80 }),
         },
         Command::NoteFullness { disk, fullness: Fullness::Nearly },
@@ -440,7 +440,7 @@ fn unconfirmed_volumes_are_stored_in_version_6() {
         crate::ReplicaLabel::of(&state.catalogue, volume.lowest_stripe(), crate::Incarnation(6));
     let replica = ReplicaId::from_u128(0x33);
     let reminder = crate::LabelReport {
-        volume: volume.id.first_stripe(),
+        stripe: volume.id.first_stripe(),
         replica,
         history: volume.stripes[0].history,
         promised: Epoch::new(5),
@@ -465,7 +465,7 @@ fn draining_disks_are_stored_last() {
     let (volume, generation) = (VolumeId::from_u128(0x11), Generation::new(2));
     let commands = [
         Command::PutDisk(DiskSpec { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
-        Command::DrainDisk { disk: DiskId::from_u128(0x55).drive(), draining: true },
+        Command::DrainDisk { drive: DiskId::from_u128(0x55).drive(), draining: true },
         Command::MoveWithinNode { stripe: volume.first_stripe(), generation, member },
     ];
     let state = after(&commands);

@@ -30,7 +30,7 @@ fn a_second_disk_takes_replicas_for_every_reason_to_move() {
         let mut world = three_nodes(rng);
         let Drive { id: old, node, .. } = world.drives[1];
         let new = world.add_drive(node, 100 * GIB);
-        let drain = Command::DrainDisk { disk: old.drive(), draining: true };
+        let drain = Command::DrainDisk { drive: old.drive(), draining: true };
         let mut commands = Vec::new();
         match reason {
             "drain" => commands.push(drain),
@@ -94,7 +94,7 @@ fn a_drain_is_stuck_without_a_disk_and_a_cancelled_one_keeps_the_replicas() {
     };
     assert_eq!(preview(&world), (0, 4));
     let new = world.add_drive(node, 100 * GIB);
-    world.apply(&Command::DrainDisk { disk: disk.drive(), draining: true }).unwrap();
+    world.apply(&Command::DrainDisk { drive: disk.drive(), draining: true }).unwrap();
     while replicas_on(&world, new) == 0 {
         world.tick(rng);
     }
@@ -111,9 +111,9 @@ fn a_drain_is_stuck_without_a_disk_and_a_cancelled_one_keeps_the_replicas() {
         members,
     });
     assert!(matches!(both, Err(Rejected::Members(_))), "a node has two voters: {both:?}");
-    world.apply(&Command::DrainDisk { disk: disk.drive(), draining: false }).unwrap();
+    world.apply(&Command::DrainDisk { drive: disk.drive(), draining: false }).unwrap();
     // Keeps balancing from starting new moves.
-    world.apply(&Command::DrainDisk { disk: new.drive(), draining: true }).unwrap();
+    world.apply(&Command::DrainDisk { drive: new.drive(), draining: true }).unwrap();
     rest(&mut world, rng, 0);
     assert_eq!((replicas_on(&world, disk), replicas_on(&world, new)), (4, 0));
 }

@@ -49,7 +49,7 @@ fn clones_are_not_separated_for_balance_and_a_drain_copies_their_origin_once() {
         preview::drain(&world.catalogue, &observed, RULES, TagOwner::Disk(disk.drive())).moves;
     let sizes: Vec<_> = moves.iter().map(|it| (it.bytes / GIB, it.freed_bytes / GIB)).collect();
     assert_eq!(sizes, [(6, 1), (1, 1), (1, 1), (1, 6)]);
-    world.apply(&Command::DrainDisk { disk: disk.drive(), draining: true }).unwrap();
+    world.apply(&Command::DrainDisk { drive: disk.drive(), draining: true }).unwrap();
     let commands = plan(&world.catalogue, &observed, RULES, ReplicaId::random);
     assert!(matches!(commands[..], [Command::AddReplica { .. }]), "{commands:?}");
 }

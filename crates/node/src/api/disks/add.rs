@@ -49,8 +49,8 @@ async fn forward(cluster: &Cluster, node: NodeId, add: AddDisk) -> Result<DriveI
     let AddDisk { node: name, path, capacity_bytes, overwrite, take_over } = add;
     let query = PeerQuery::AddDisk { path, capacity_bytes, overwrite, take_over };
     let cause = match cluster.query(node, query, ADD_MAX).await {
-        Ok(PeerResponse::DiskAdded(disk)) => match errors::catch_up(cluster).await {
-            Ok(()) => return Ok(disk),
+        Ok(PeerResponse::DiskAdded(drive)) => match errors::catch_up(cluster).await {
+            Ok(()) => return Ok(drive),
             Err(error) => format!("it has opened the disk, but {}", error.message),
         },
         Err(QueryError::Failed(refusal)) => {
@@ -79,21 +79,21 @@ async fn add_here(
     if addition.take_over {
         errors::require_level(cluster, FeatureLevel::V2).await?;
         // The disk is already open if it was configured at startup, or was refused earlier.
-        if let Some(disk) = open_at(cluster, &addition.config.path).await {
-            return keep_open_disk(context, disk, addition).await.map(|()| disk);
+        if let Some(drive) = open_at(cluster, &addition.config.path).await {
+            return keep_open_disk(context, drive, addition).await.map(|()| drive);
         }
     }
-    let disk = open(context, &addition).await?;
+    let drive = open(context, &addition).await?;
     let registered = async {
-        take_over(context, disk, &addition).await?;
-        await_registration(context, disk).await
+        take_over(context, drive, &addition).await?;
+        await_registration(context, drive).await
     };
     if let Err(refusal) = registered.await {
         // The disk stays open until the node restarts, because its data may still be needed.
         lists::forget(context, addition.config.path).await;
         return Err(refusal);
     }
-    Ok(disk)
+    Ok(drive)
 }
 
 async fn open_at(cluster: &Cluster, path: &Path) -> Option<DriveId> {
@@ -104,17 +104,17 @@ async fn open_at(cluster: &Cluster, path: &Path) -> Option<DriveId> {
 /// Takes over a disk that is already open, and records it for the next start.
 async fn keep_open_disk(
     context: &NodeContext,
-    disk: DriveId,
+    drive: DriveId,
     addition: Addition,
 ) -> Result<(), ErrorBody> {
-    take_over(context, disk, &addition).await?;
+    take_over(context, drive, &addition).await?;
     let (added, config) = (context.added_disks.clone(), addition.config);
     let recorded = blocking(move || added.add(&config).map_err(|it| cannot_record(config, it)));
     recorded.await.map_err(|error| failed(context, &error))?;
     // The answer must not repeat the rejection that the takeover has just resolved.
     let _ = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
-    if is_registered(context, &context.cluster.catalogue(), disk) {
-        context.disks.set_unregistered(disk, None);
+    if is_registered(context, &context.cluster.catalogue(), drive) {
+        context.disks.set_unregistered(drive, None);
     }
     Ok(())
 }
@@ -143,33 +143,37 @@ async fn open(context: &NodeContext, addition: &Addition) -> Result<DriveId, Err
     if opened.is_err() && is_new {
         lists::forget(context, path.clone()).await;
     }
-    let disk = opened.map_err(|error| match error {
+    let drive = opened.map_err(|error| match error {
         DiskChangeError::Build(error) => failed(context, &error),
         error => ErrorBody::new(ErrorCode::Conflict, error.to_string(), ""),
     })?;
-    tracing::info!(%disk, "disk added");
+    tracing::info!(disk = %drive, "disk added");
     let known = context.known_disks.clone();
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || known.record([(path, disk)])).await
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || known.record([(path, drive)])).await
     {
-        tracing::warn!(%disk, %error, "cannot record the disk's path");
+        tracing::warn!(disk = %drive, %error, "cannot record the disk's path");
     }
-    Ok(disk)
+    Ok(drive)
 }
 
 async fn take_over(
     context: &NodeContext,
-    disk: DriveId,
+    drive: DriveId,
     addition: &Addition,
 ) -> Result<(), ErrorBody> {
     let cluster = &context.cluster;
     if addition.take_over {
         errors::catch_up(cluster).await?;
     }
-    let capacity_bytes = context.disks.capacity_and_open_time(disk).map_or(0, |(bytes, _)| bytes);
+    let capacity_bytes = context.disks.capacity_and_open_time(drive).map_or(0, |(bytes, _)| bytes);
     let (catalogue, path) = (cluster.catalogue(), addition.config.path.display().to_string());
-    let here =
-        DiskSpec { id: disk.first_part(), node: cluster.me.id, path: path.clone(), capacity_bytes };
-    let standing = standing(cluster, &catalogue, disk).await?;
+    let here = DiskSpec {
+        id: drive.first_part(),
+        node: cluster.me.id,
+        path: path.clone(),
+        capacity_bytes,
+    };
+    let standing = standing(cluster, &catalogue, drive).await?;
     let refused = |error| match error {
         // The cause already includes the remedy.
         ProposeError::Rejected(Rejected::Members(cause)) => {
@@ -185,7 +189,7 @@ async fn take_over(
             let owner = name_of(cluster, from);
             let event = format!("disk {path}: taken over from node {owner} with its replicas");
             cluster.events.record(event);
-            tracing::info!(%disk, %path, from = %owner, "disk taken over with its replicas");
+            tracing::info!(disk = %drive, %path, from = %owner, "disk taken over with its replicas");
         }
     }
     Ok(())
@@ -194,32 +198,32 @@ async fn take_over(
 async fn standing(
     cluster: &Cluster,
     catalogue: &Catalogue,
-    disk: DriveId,
+    drive: DriveId,
 ) -> Result<Standing, ErrorBody> {
-    if let Some(known) = catalogue.drive(disk) {
+    if let Some(known) = catalogue.drive(drive) {
         return Ok(Standing::Listed(known.node, ask_owner(cluster, known).await));
     }
     let status = cluster.shard.status().await.map_err(super::remove::shard_gone)?;
-    let open = SummedStatus::of(status).disks.into_iter().find(|it| it.disk == disk);
+    let open = SummedStatus::of(status).disks.into_iter().find(|it| it.disk == drive);
     Ok(Standing::Unlisted(open.map(|it| disk_claim(cluster, catalogue, &it))))
 }
 
 /// Waits for the reconciler, which registers a new disk or rejects it within a second.
-async fn await_registration(context: &NodeContext, disk: DriveId) -> Result<(), ErrorBody> {
+async fn await_registration(context: &NodeContext, drive: DriveId) -> Result<(), ErrorBody> {
     let mut catalogues = context.cluster.meta.catalogue();
-    let registered = catalogues.wait_for(|catalogue| is_registered(context, catalogue, disk));
+    let registered = catalogues.wait_for(|catalogue| is_registered(context, catalogue, drive));
     if timeout(REGISTER_MAX, registered).await.is_ok() {
         // The reconciler may have been refused the disk just before its takeover.
-        context.disks.set_unregistered(disk, None);
+        context.disks.set_unregistered(drive, None);
         return Ok(());
     }
     let remedy = "this node keeps the disk open until it restarts, and ignores it after that";
-    let rejection = context.disks.unregistered(disk);
+    let rejection = context.disks.unregistered(drive);
     rejection.map_or(Ok(()), |reason| Err(ErrorBody::new(ErrorCode::Conflict, reason, remedy)))
 }
 
-fn is_registered(context: &NodeContext, catalogue: &Catalogue, disk: DriveId) -> bool {
-    catalogue.drive(disk).is_some_and(|it| it.node == context.cluster.me.id)
+fn is_registered(context: &NodeContext, catalogue: &Catalogue, drive: DriveId) -> bool {
+    catalogue.drive(drive).is_some_and(|it| it.node == context.cluster.me.id)
 }
 
 fn cannot_record(config: DiskConfig, source: std::io::Error) -> NodeError {

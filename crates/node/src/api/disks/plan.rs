@@ -111,13 +111,13 @@ pub(super) enum Removal {
 
 pub(super) fn removal(
     catalogue: &Catalogue,
-    disk: &Drive,
+    drive: &Drive,
     owner: Owner,
 ) -> Result<Removal, Refusal> {
     // A lost disk never confirms that it has deleted a replica, so deleted volumes do not count.
     let mut volumes = catalogue.volumes().filter(|it| it.phase == LifecyclePhase::Active);
-    if let Some(volume) = volumes.find(|it| it.voters().any(|it| it.disk.drive() == disk.id)) {
-        return Err(Refusal::HoldsVoter { volume: volume.described_name(), disk: disk.id });
+    if let Some(volume) = volumes.find(|it| it.voters().any(|it| it.disk.drive() == drive.id)) {
+        return Err(Refusal::HoldsVoter { volume: volume.described_name(), drive: drive.id });
     }
     match owner {
         Owner::HasItOpen => Ok(Removal::ByOwner),
@@ -228,8 +228,8 @@ mod tests {
             (Owner::Silent, false, Ok(Removal::Here)),
             (Owner::Silent, true, Ok(Removal::Here)),
         ] {
-            let disk = Drive { id, node: node(2), draining, ..Drive::default() };
-            assert_eq!(removal(&catalogue, &disk, owner), expected, "{owner:?}");
+            let drive = Drive { id, node: node(2), draining, ..Drive::default() };
+            assert_eq!(removal(&catalogue, &drive, owner), expected, "{owner:?}");
         }
         let used = catalogue.drive(copy(1).disk.drive()).unwrap();
         assert!(matches!(

@@ -21,7 +21,7 @@ pub(super) enum Refusal {
     #[error("the disk at {path} is a copy of one that node {owner} is using")]
     Copy { path: String, owner: String },
     #[error("the disk holds a replica of volume {volume}")]
-    HoldsVoter { volume: String, disk: DriveId },
+    HoldsVoter { volume: String, drive: DriveId },
     #[error("the disk still holds a replica of volume {volume}")]
     NotEmpty { volume: String },
     #[error("the disk has stalled, so its node can neither empty nor close it")]
@@ -46,8 +46,8 @@ impl From<Refusal> for ErrorBody {
                  all its data (--take-over)"
             }
             Refusal::Copy { .. } => "keep using the original, or stop that node permanently first",
-            Refusal::HoldsVoter { disk, .. } => {
-                &format!("move its replicas away first ({})", advice::drain_disk(disk))
+            Refusal::HoldsVoter { drive, .. } => {
+                &format!("move its replicas away first ({})", advice::drain_disk(drive))
             }
             Refusal::NotEmpty { .. } => {
                 "wait until that replica has been moved to another disk or rebuilt there"

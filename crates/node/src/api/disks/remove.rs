@@ -20,36 +20,40 @@ const REMOVE_MAX: Duration = Duration::from_secs(20);
 pub(crate) async fn remove(context: &NodeContext, text: &str) -> Result<(), ErrorBody> {
     let cluster = &context.cluster;
     errors::catch_up(cluster).await?;
-    let disk = errors::disk(cluster, text)?;
-    let owner = ask_owner(cluster, &disk).await;
-    match plan::removal(&cluster.catalogue(), &disk, owner)? {
-        Removal::Here => remove_here(context, &disk).await,
-        Removal::ByOwner => forward(cluster, &disk, text).await,
+    let drive = errors::disk(cluster, text)?;
+    let owner = ask_owner(cluster, &drive).await;
+    match plan::removal(&cluster.catalogue(), &drive, owner)? {
+        Removal::Here => remove_here(context, &drive).await,
+        Removal::ByOwner => forward(cluster, &drive, text).await,
     }
 }
 
 /// Removes a disk of this node at the request of another node.
-pub(crate) async fn remove_for_peer(context: &NodeContext, disk: DriveId) -> Result<(), ErrorBody> {
+pub(crate) async fn remove_for_peer(
+    context: &NodeContext,
+    drive: DriveId,
+) -> Result<(), ErrorBody> {
     let catalogue = context.cluster.catalogue();
-    let own = catalogue.drive(disk).filter(|it| it.node == context.cluster.me.id);
-    remove_here(context, own.ok_or_else(|| errors::no_disk(&disk.to_string()))?).await
+    let own = catalogue.drive(drive).filter(|it| it.node == context.cluster.me.id);
+    remove_here(context, own.ok_or_else(|| errors::no_disk(&drive.to_string()))?).await
 }
 
-pub(super) async fn ask_owner(cluster: &Cluster, disk: &Drive) -> Owner {
-    if disk.node == cluster.me.id {
+pub(super) async fn ask_owner(cluster: &Cluster, drive: &Drive) -> Owner {
+    if drive.node == cluster.me.id {
         return Owner::ThisNode;
     }
-    match cluster.summary(disk.node).await {
-        Ok(report) if report.disks.iter().any(|it| it.disk.drive() == disk.id) => Owner::HasItOpen,
+    match cluster.summary(drive.node).await {
+        Ok(report) if report.disks.iter().any(|it| it.disk.drive() == drive.id) => Owner::HasItOpen,
         Ok(_) => Owner::LacksIt,
         Err(_) => Owner::Silent,
     }
 }
 
-async fn forward(cluster: &Cluster, disk: &Drive, text: &str) -> Result<(), ErrorBody> {
-    let asked = cluster.query(disk.node, PeerQuery::RemoveDisk { disk: disk.id }, REMOVE_MAX).await;
+async fn forward(cluster: &Cluster, drive: &Drive, text: &str) -> Result<(), ErrorBody> {
+    let asked =
+        cluster.query(drive.node, PeerQuery::RemoveDisk { drive: drive.id }, REMOVE_MAX).await;
     asked.map_err(|cause| {
-        let node = name_of(cluster, disk.node);
+        let node = name_of(cluster, drive.node);
         let message = format!("disk {text} is in use on {node}, which did not remove it: {cause}");
         let remedy = "send the request to that node (--api), or stop it first";
         ErrorBody::new(ErrorCode::Conflict, message, remedy)
@@ -59,43 +63,43 @@ async fn forward(cluster: &Cluster, disk: &Drive, text: &str) -> Result<(), Erro
     Ok(())
 }
 
-async fn remove_here(context: &NodeContext, disk: &Drive) -> Result<(), ErrorBody> {
-    if disk.node != context.cluster.me.id {
-        return unregister(&context.cluster, disk).await;
+async fn remove_here(context: &NodeContext, drive: &Drive) -> Result<(), ErrorBody> {
+    if drive.node != context.cluster.me.id {
+        return unregister(&context.cluster, drive).await;
     }
-    if context.added_disks.disks().iter().any(|it| it.path.as_os_str() == &*disk.path) {
+    if context.added_disks.disks().iter().any(|it| it.path.as_os_str() == &*drive.path) {
         lists::require_writable(context).await?;
     }
     // The mark keeps this node from registering the disk again before it is closed.
-    context.disks.set_leaving(disk.id, true);
-    let closed = unregister_and_close(context, disk).await;
-    context.disks.set_leaving(disk.id, false);
+    context.disks.set_leaving(drive.id, true);
+    let closed = unregister_and_close(context, drive).await;
+    context.disks.set_leaving(drive.id, false);
     closed?;
     // The path stays in the lists if a replacement disk now uses it.
-    if context.known_disks.at(disk.path.as_ref()).is_none_or(|it| it == disk.id) {
-        lists::forget(context, disk.path.clone().into()).await;
+    if context.known_disks.at(drive.path.as_ref()).is_none_or(|it| it == drive.id) {
+        lists::forget(context, drive.path.clone().into()).await;
     }
     Ok(())
 }
 
 /// The catalogue changes first, so that the disk stays in use if the proposal fails.
-async fn unregister_and_close(context: &NodeContext, disk: &Drive) -> Result<(), ErrorBody> {
+async fn unregister_and_close(context: &NodeContext, drive: &Drive) -> Result<(), ErrorBody> {
     let cluster = &context.cluster;
     let mut parts = cluster.shard.status().await.map_err(shard_gone)?.disks;
-    parts.retain(|it| it.disk.drive() == disk.id);
-    let is_hung = hung_drives(cluster, vec![disk.node]).await.contains(&disk.id);
+    parts.retain(|it| it.disk.drive() == drive.id);
+    let is_hung = hung_drives(cluster, vec![drive.node]).await.contains(&drive.id);
     plan::check_closable(&cluster.catalogue(), &parts, is_hung)?;
-    unregister(cluster, disk).await?;
+    unregister(cluster, drive).await?;
     for part in parts {
         let closed = cluster.shard.remove_disk(part.disk).await;
         closed.map_err(|error| ErrorBody::new(ErrorCode::Conflict, error.to_string(), ""))?;
     }
-    context.disks.remove(disk.id);
+    context.disks.remove(drive.id);
     Ok(())
 }
 
-async fn unregister(cluster: &Cluster, disk: &Drive) -> Result<(), ErrorBody> {
-    let removed = cluster.propose(Command::RemoveDisk { disk: disk.id }).await;
+async fn unregister(cluster: &Cluster, drive: &Drive) -> Result<(), ErrorBody> {
+    let removed = cluster.propose(Command::RemoveDisk { drive: drive.id }).await;
     removed.map(drop).map_err(|error| errors::refused(cluster, error))
 }
 

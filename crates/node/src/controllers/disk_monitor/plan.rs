@@ -44,21 +44,21 @@ pub(super) fn respond(
 pub(super) fn is_dispensable(
     catalogue: &Catalogue,
     reports: &BTreeMap<NodeId, NodeReport>,
-    disk: DriveId,
+    drive: DriveId,
 ) -> bool {
     let is_healthy = |copy: &&ReplicaMember| {
         let holds = |report: &NodeReport| {
             report.disks.iter().any(|held| held.disk == copy.disk && held.failure.is_none())
                 && report.replica(copy.replica).is_some_and(|held| !held.suspect)
         };
-        copy.disk.drive() != disk && reports.get(&copy.node).is_some_and(holds)
+        copy.disk.drive() != drive && reports.get(&copy.node).is_some_and(holds)
     };
-    let sets = disk
+    let sets = drive
         .parts()
         .flat_map(|part| catalogue.stripes_on_disk(part))
         .map(|stripe| &stripe.get().set.members);
     let mut sets =
-        sets.filter(|voters| voters.iter().any(|copy| copy.disk.drive() == disk)).peekable();
+        sets.filter(|voters| voters.iter().any(|copy| copy.disk.drive() == drive)).peekable();
     sets.peek().is_some()
         && sets.all(|voters| 2 * voters.iter().filter(is_healthy).count() > voters.len())
 }
@@ -88,8 +88,8 @@ mod tests {
 
     #[test]
     fn a_disk_is_not_dispensable_without_evidence_or_without_voters() {
-        for disk in [1, 9].map(|n| copy(n).disk.drive()) {
-            assert!(!is_dispensable(&one_volume(), &BTreeMap::new(), disk));
+        for drive in [1, 9].map(|n| copy(n).disk.drive()) {
+            assert!(!is_dispensable(&one_volume(), &BTreeMap::new(), drive));
         }
     }
 

@@ -151,7 +151,7 @@ impl World {
             }
             _ => return,
         };
-        self.command(&Command::DrainDisk { disk: disk.drive(), draining });
+        self.command(&Command::DrainDisk { drive: disk.drive(), draining });
     }
 
     fn observed_state(&mut self) -> ObservedState {

@@ -64,7 +64,7 @@ pub(super) fn adoption(
         return Err(Refusal::Rejected(Rejected::Deleting(id)));
     }
     let adopt = |stripe| {
-        let own = orphans.iter().find(|(_, orphan)| orphan.label.volume == stripe);
+        let own = orphans.iter().find(|(_, orphan)| orphan.label.stripe == stripe);
         let (node, OrphanReplica { disk, label }) = own.unwrap_or(&orphans[0]);
         let member =
             ReplicaMember { replica: label.replica, node: *node, disk: *disk, ready: true };

@@ -170,7 +170,7 @@ impl World {
         let ReplicaMember { replica, disk, .. } = *member;
         let (commit, applied, fetched) = (last, last, Lsn::ZERO);
         ReplicaReport {
-            volume: VOLUME.first_stripe(),
+            stripe: VOLUME.first_stripe(),
             replica,
             disk,
             blocks: 1,
@@ -196,7 +196,7 @@ impl World {
             matched: self.replica_report(it).last,
         };
         EngineReport {
-            volume: VOLUME.first_stripe(),
+            stripe: VOLUME.first_stripe(),
             state: VolumeState::Serving,
             serving: volume.attached.is_some(),
             epoch: volume.epoch,

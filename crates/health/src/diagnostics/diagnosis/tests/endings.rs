@@ -180,7 +180,7 @@ const MEASURED: &[Change] = &[
     |it| probe(it, 1).connection_limit = Some((4, "raise it".to_owned())),
     |it| {
         let (limit_bytes, used_bytes, map_bytes) = (1 << 20, 1 << 20, 9 << 20);
-        let cache = MapCacheSample { disk: disk(2), limit_bytes, used_bytes, map_bytes, hits: 0, misses: 700 };
+        let cache = MapCacheSample { drive: disk(2), limit_bytes, used_bytes, map_bytes, hits: 0, misses: 700 };
         node2(it).map_caches.push(cache);
     },
     |it| it.rebuilds.push(RebuildEvidence { node: node(2), ..RebuildEvidence::default() }),

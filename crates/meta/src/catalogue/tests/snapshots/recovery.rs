@@ -59,7 +59,7 @@ fn labels_restore_a_retained_volume_and_a_clone_that_has_taken_its_name() {
     catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
     apply(&mut catalogue, clones::clone_of(1, "demo", 1));
     let report = |volume: &Volume| LabelReport {
-        volume: volume.id.first_stripe(),
+        stripe: volume.id.first_stripe(),
         replica: volume.stripes[0].set.members[0].replica,
         history: volume.stripes[0].history,
         promised: Epoch::new(if volume.is_retained() { 9 } else { 2 }),

@@ -159,7 +159,7 @@ fn each_stripe_restores_its_origin_below_level_8() {
         let mut entries = 0;
         for stripe in clone.stripes() {
             let report = LabelReport {
-                volume: stripe.id,
+                stripe: stripe.id,
                 replica: stripe.set.members[0].replica,
                 history: stripe.history,
                 promised: Epoch::ZERO,

@@ -75,7 +75,7 @@ fn labels_alone_restore_the_trash_and_leave_the_name_to_the_live_volume() {
     catalogue.apply(&PUT).unwrap();
     add_other_volume(&mut catalogue, "demo");
     let report = |volume: &Volume| LabelReport {
-        volume: volume.id.first_stripe(),
+        stripe: volume.id.first_stripe(),
         replica: volume.stripes[0].set.members[0].replica,
         history: volume.stripes[0].history,
         promised: Epoch::new(if volume.is_in_trash() { 9 } else { 2 }),

@@ -29,9 +29,9 @@ fn complete() -> ReplicatedState {
     let mut commands = vec![
         Command::PutDisk(DiskSpec { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
         Command::SetSchedulingState { node, state: SchedulingState::Cordoned },
-        Command::SetFillLimits { disk: disk.drive(), limits: Some(FillLimits::default()) },
+        Command::SetFillLimits { drive: disk.drive(), limits: Some(FillLimits::default()) },
         Command::NoteFullness { disk, fullness: Fullness::Nearly },
-        Command::DrainDisk { disk: disk.drive(), draining: true },
+        Command::DrainDisk { drive: disk.drive(), draining: true },
         Command::AddReplica { stripe: volume.first_stripe(), generation: generation(2), member },
         Command::DropReplica { stripe: volume.first_stripe(), generation: generation(3), replica },
         Command::MoveReplica {
