@@ -1,5 +1,4 @@
 //! What all operations of the management API share: their errors, lookups and preconditions.
 
 pub mod errors;
-pub(crate) mod from_peer;
 pub mod preconditions;

@@ -11,6 +11,7 @@ pub mod hung;
 mod lag;
 mod outdated;
 mod paths;
+mod plan;
 mod progress;
 mod queries;
 mod repeats;
@@ -42,14 +43,14 @@ pub use states::{Fitness, NodeStates};
 pub use totals::SummedStatus;
 
 use crate::{
-    peer::{PeerHandler, PeerPool},
+    peer::{PeerHandler, PeerPool, Room},
     uri::TlsPolicy,
 };
 use events::EventLog;
 use holdfast_engine::runtime::ShardHandle;
 use holdfast_local::Config;
 use holdfast_meta::{
-    Catalogue, Command, CommandOutcome, MetaGroup, NodeSpec, ProposeError, Volume,
+    Catalogue, Command, CommandOutcome, MetaGroup, NodeSpec, ProposeError, Volume, VolumeName,
     repair_controller::RepairPolicy,
 };
 use holdfast_types::{DiskId, NodeId, VolumeId};
@@ -69,7 +70,7 @@ const REBUILDS_MAX: usize = 2;
 pub const QUORUM_SILENT_MS_MAX: u64 = 3000;
 
 /// What waits for the trash on each local disk, its volume, and when it was last asked for.
-pub type RoomRequests = BTreeMap<DiskId, (crate::peer::Room, holdfast_meta::VolumeName, Instant)>;
+pub type RoomRequests = BTreeMap<DiskId, (Room, VolumeName, Instant)>;
 
 /// This node's membership in its cluster. Cloned handles share the same state.
 #[derive(Clone)]
@@ -183,23 +184,15 @@ impl Cluster {
     /// Frees the name of the `new` node after its machine was reinstalled, unless the node of that name
     /// answers. If that fails, the registration of the new node reports the conflict.
     pub async fn release_name(&self, new: &NodeSpec) {
-        let release = || {
-            let catalogue = self.catalogue();
-            let old = catalogue.node_by_name(&new.name).filter(|old| old.id != new.id)?;
-            let commands = catalogue.name_release(old, new.id);
-            (!commands.is_empty()).then_some((old.id, commands))
-        };
+        let release = || plan::name_release(&self.catalogue(), new);
         // A stale catalogue may show a permission that has been withdrawn.
         if release().is_none() || self.meta.read_barrier(PROPOSE_MAX).await.is_err() {
             return;
         }
-        let Some((old, commands)) = release() else { return };
-        if self.summary(old).await.is_err() {
-            for command in commands {
-                if self.propose(command).await.is_err() {
-                    return;
-                }
-            }
+        if let Some((old, commands)) = release()
+            && self.summary(old).await.is_err()
+        {
+            let _ = self.propose_all(commands).await;
         }
     }
 
@@ -213,6 +206,14 @@ impl Cluster {
     /// Proposes a command to the metadata group, and waits for its outcome.
     pub async fn propose(&self, command: Command) -> Result<CommandOutcome, ProposeError> {
         self.meta.propose(command, PROPOSE_MAX).await
+    }
+
+    /// Proposes the commands in order, until one fails.
+    async fn propose_all(&self, commands: Vec<Command>) -> Result<(), ProposeError> {
+        for command in commands {
+            self.propose(command).await?;
+        }
+        Ok(())
     }
 }
 

@@ -3,7 +3,6 @@
 //! connections move to a shard.
 
 mod backup_query;
-mod current_set;
 mod diagnostics_query;
 mod drives;
 mod encoding;
@@ -30,11 +29,10 @@ mod tests;
 mod tunnel;
 
 pub use backup_query::{BackupQuery, TransferReport, TransferRole, ViewRead};
-pub use current_set::CurrentSet;
 pub use diagnostics_query::{
-    CpuTime, CutOffUser, DiagnosticsQuery, DiagnosticsResponse, DiskSample, DiskWork, Exceptions,
-    IoSample, LoadSample, MapCacheSample, MemberTrace, ProbeReport, RebuildSample, ShardSample,
-    ThrottledSample, Trend, VolumeSample, VolumeTrace,
+    CpuTime, CurrentSet, CutOffUser, DiagnosticsQuery, DiagnosticsResponse, DiskSample, DiskWork,
+    Exceptions, IoSample, LoadSample, MapCacheSample, MemberTrace, ProbeReport, RebuildSample,
+    ShardSample, ThrottledSample, Trend, VolumeSample, VolumeTrace,
 };
 pub use error::QueryError;
 pub use health_query::{DiskPace, HealthHistory, Onset, Subject, Task, TaskKind};
@@ -45,12 +43,11 @@ pub use prober::probe_paths;
 pub(crate) use prober::{fails_test, suspect_paths};
 pub use query::{PeerQuery, PeerResponse};
 pub use reason::{Fault, FaultKind, Obstacle, ObstacleKind};
-pub(crate) use records::AuditRecord;
-pub use records::{IoCounters, RecoveryReport};
-pub(crate) use reports::LocalEvent;
+pub use records::{AuditRecord, IoCounters, RecoveryReport};
 pub use reports::{
-    ClientReport, DiskReport, EngineReport, LogEnd, MemberReport, NodeReport, OrphanReplica,
-    RebuildReport, ReplicaReport, ScrubRecord, SlotChecksums, SurvivingState, UsageReport,
+    ClientReport, DiskReport, EngineReport, LocalEvent, LogEnd, MemberReport, NodeReport,
+    OrphanReplica, RebuildReport, ReplicaReport, ScrubRecord, SlotChecksums, SurvivingState,
+    UsageReport,
 };
 pub use routes::Router;
 pub use snapshot_query::{SnapshotQuery, SnapshotResponse};

@@ -187,12 +187,8 @@ impl Security {
     /// Writes the keys of a secure node again if their file was deleted. Returns whether it did.
     /// This call blocks.
     pub fn restore(&self) -> io::Result<bool> {
-        match self
-            .stored
-            .blocking_lock()
-            .as_ref()
-            .filter(|key_store| key_store.trust_store().is_secure())
-        {
+        let stored = self.stored.blocking_lock();
+        match stored.as_ref().filter(|key_store| key_store.trust_store().is_secure()) {
             Some(key_store) => restore_file(&self.file, &key_store.to_bytes()),
             None => Ok(false),
         }
@@ -240,12 +236,10 @@ pub async fn start(security: &Security, config: &Config) -> Result<(), NodeError
 /// Disconnects revoked clients, and adopts the catalogue's trust store unless the local one is
 /// newer. It can be newer while a node that has just joined replays the Raft log from the start.
 pub async fn follow(security: &Security) -> Result<(), SecurityError> {
-    let catalogue = security.cluster.catalogue();
-    security
-        .certified
-        .disconnect_revoked(catalogue.grants(), security.cluster.clock.read().reached_s());
-    security.restricted.disconnect_ended(&security.cluster);
-    security.cluster.restricted_processes.retain(|node| catalogue.is_restricted(node));
+    let (cluster, catalogue) = (&security.cluster, security.cluster.catalogue());
+    security.certified.disconnect_revoked(catalogue.grants(), cluster.clock.read().reached_s());
+    security.restricted.disconnect_ended(cluster);
+    cluster.restricted_processes.retain(|node| catalogue.is_restricted(node));
     let follow = |key_store: &mut KeyStore| {
         if catalogue.trust_store().version() > key_store.trust_store().version() {
             key_store.follow(security.cluster.me.id, catalogue.trust_store());
@@ -263,12 +257,8 @@ pub async fn catch_up(security: &Security) -> Result<(), SecurityError> {
 
 /// Makes every node catch up, and returns the failures. Earlier releases do not support this.
 pub async fn propagate(security: &Security) -> BTreeMap<NodeId, QueryError> {
-    let answers = security
-        .cluster
-        .query_all(PeerQuery::CatchUp, BARRIER_MAX + POLL_INTERVAL)
-        .await
-        .into_iter();
-    answers.filter_map(|(node, answer)| Some((node, answer.err()?))).collect()
+    let answers = security.cluster.query_all(PeerQuery::CatchUp, BARRIER_MAX + POLL_INTERVAL).await;
+    answers.into_iter().filter_map(|(node, answer)| Some((node, answer.err()?))).collect()
 }
 
 /// Keeps the keys up to date until it is dropped. The three loops are separate, so that waiting for

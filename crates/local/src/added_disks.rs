@@ -3,7 +3,10 @@
 //! The file `disks` in the data directory has a version line, followed by one line per disk with
 //! its capacity limit in bytes (0 for no limit) and its path.
 
-use crate::{config::DiskConfig, data_dir::restore_file};
+use crate::{
+    config::DiskConfig,
+    data_dir::{if_found, restore_file},
+};
 use holdfast_io::{crashsafe, text};
 use parking_lot::Mutex;
 use std::{
@@ -34,14 +37,11 @@ pub struct AddedDisks {
 impl AddedDisks {
     /// Reads the list. A missing file counts as empty.
     pub fn load(file: PathBuf) -> io::Result<Self> {
-        let held = match read_list(&file, FIRST_LINE) {
-            Ok(text) => parse(&text).ok_or_else(|| {
-                let message =
-                    format!("{} is not a disk list that this release can read", file.display());
-                io::Error::new(io::ErrorKind::InvalidData, message)
-            })?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(error),
+        let text = if_found(read_list(&file, FIRST_LINE))?;
+        let Some(held) = text.map_or(Some(Vec::new()), |text| parse(&text)) else {
+            let message =
+                format!("{} is not a disk list that this release can read", file.display());
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         };
         Ok(Self { file: Arc::new(file), entries: Arc::new(Mutex::new(held)) })
     }

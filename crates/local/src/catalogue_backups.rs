@@ -4,7 +4,7 @@
 
 pub mod erase;
 
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, if_found};
 use holdfast_io::crashsafe;
 use std::{
     io,
@@ -44,13 +44,8 @@ pub fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// The daily copies, the oldest first. Their position in the metadata log decides, because a date may be wrong.
 fn daily_backups(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match std::fs::read_dir(dir) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error),
-    };
     let mut days = Vec::new();
-    for entry in entries {
+    for entry in if_found(std::fs::read_dir(dir))?.into_iter().flatten() {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if name.ends_with(".json") && name.starts_with(|first: char| first.is_ascii_digit()) {

@@ -34,9 +34,7 @@ pub struct Config {
     pub nbd_advertise: Option<String>,
     /// The Unix socket for NBD. `None` uses `nbd.sock` in the data directory.
     pub nbd_socket: Option<PathBuf>,
-    /// The settings of the iSCSI frontend.
     pub iscsi: IscsiConfig,
-    /// The NVMe/TCP frontend.
     pub nvme: NvmeConfig,
     /// The TCP listen address of the management API. With `None`, the API is served only on the
     /// Unix socket in the data directory.
@@ -46,17 +44,13 @@ pub struct Config {
     /// The name or id of a group whose members may use the Unix sockets for NBD and the management
     /// API, in addition to the node's own user.
     pub socket_group: Option<String>,
-    /// The settings for authentication and encryption.
     pub security: SecurityConfig,
     /// The memory budget for client requests. `None` derives it from the process's memory limit.
     pub client_bytes: Option<u64>,
     /// The node's disks. An empty list means the directory `disk` in the data directory.
     pub disks: Vec<DiskConfig>,
-    /// The layout and I/O settings of the disks.
     pub store: StoreConfig,
-    /// Timeouts and intervals.
     pub timing: TimingConfig,
-    /// The settings for replica placement.
     pub placement: PlacementConfig,
     /// The number of voters in the metadata group: 1, 3 or 5. `None` means 3, or 5 if the cluster
     /// has at least five nodes.
@@ -136,7 +130,6 @@ pub struct StoreConfig {
     pub disk_parts: u16,
     /// The number of shards for each new disk. `None` leaves it whole.
     pub disk_shards: Option<u8>,
-    /// The disk I/O backend.
     pub backend: BackendChoice,
     /// The layout of the write-ahead logs. `None` derives it from each disk's size. An existing log
     /// with a different layout is converted online.
@@ -189,10 +182,9 @@ pub struct PlacementConfig {
 
 impl Default for PlacementConfig {
     fn default() -> Self {
-        let (tags, disk_tags) = (Tags::new(), BTreeMap::new());
         Self {
-            tags,
-            disk_tags,
+            tags: Tags::new(),
+            disk_tags: BTreeMap::new(),
             fill_limits: FillLimits::default(),
             balance: true,
             is_tie_breaker: false,
@@ -214,7 +206,6 @@ pub struct TimingConfig {
     pub replace_after_ms: u64,
     /// How long an idle compute node may be unreachable before the cluster forgets it.
     pub forget_after_ms: u64,
-    /// The interval and rate limit of background scrubs.
     pub scrub: ScrubConfig,
     /// The time after which a client request fails. 0 disables the timeout.
     pub io_timeout_ms: u64,

@@ -129,11 +129,9 @@ impl DataDir {
 
     /// Whether an earlier start got as far as creating the metadata store.
     pub fn has_metadata(&self) -> Result<bool, NodeError> {
-        match fs::read_dir(self.meta()) {
-            Ok(mut entries) => Ok(entries.next().is_some()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(source) => Err(NodeError::DirectoryAccess { path: self.meta(), source }),
-        }
+        let cannot = |source| NodeError::DirectoryAccess { path: self.meta(), source };
+        let entries = if_found(fs::read_dir(self.meta())).map_err(cannot)?;
+        Ok(entries.is_some_and(|mut it| it.next().is_some()))
     }
 
     /// Where the metadata group keeps its state.
@@ -163,11 +161,11 @@ fn lock(path: &Path) -> Result<DirLock, NodeError> {
 }
 
 fn read_marker(path: &Path) -> Result<Option<NodeId>, NodeError> {
-    let text = match fs::read(path.join(MARKER)) {
-        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(NodeError::DirectoryAccess { path: path.to_owned(), source }),
+    let cannot = |source| NodeError::DirectoryAccess { path: path.to_owned(), source };
+    let Some(bytes) = if_found(fs::read(path.join(MARKER))).map_err(cannot)? else {
+        return Ok(None);
     };
+    let text = String::from_utf8_lossy(&bytes);
     let foreign = || without_marker(path);
     let mut lines = text.lines();
     let version = lines.next().and_then(|line| line.strip_prefix(MARKER_START));
@@ -184,10 +182,7 @@ fn read_marker(path: &Path) -> Result<Option<NodeId>, NodeError> {
 
 /// Rejects a path that has no marker because its file system is not mounted.
 pub fn check_mounted(path: &Path) -> Result<(), NodeError> {
-    match mounts::missing(path).filter(|_| !path.join(MARKER).exists()) {
-        Some(missing) => Err(NodeError::NotMounted { path: path.to_owned(), missing }),
-        None => Ok(()),
-    }
+    if path.join(MARKER).exists() { Ok(()) } else { mounts::check(path) }
 }
 
 fn refuse_foreign(path: &Path) -> Result<(), NodeError> {
@@ -220,14 +215,18 @@ pub fn marker_text(node: NodeId) -> String {
     format!("{MARKER_START}{FORMAT_VERSION}\n{node}\n")
 }
 
+/// Turns the error for a missing file or directory into `None`.
+pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
 /// Writes `content` to `file` if the file is missing or empty. Returns whether it did. This call
 /// blocks.
 pub fn restore_file(file: &Path, content: &[u8]) -> io::Result<bool> {
-    let is_lost = match file.metadata() {
-        Ok(found) => found.len() == 0,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => true,
-        Err(error) => return Err(error),
-    };
+    let is_lost = if_found(file.metadata())?.is_none_or(|it| it.len() == 0);
     if is_lost {
         crashsafe::atomic_write(file, content)?;
     }

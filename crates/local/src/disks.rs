@@ -191,12 +191,12 @@ pub fn open(
     let (budget, drives) = (MemoryBudget::of_this_process(), inventory.count_with(drive) as u64);
     let map_cache_bytes =
         store.map_cache_bytes.map_or(budget.map_cache_bytes(drives, parts), |bytes| bytes / parts);
+    let unapplied_bytes_max = match store.unapplied_bytes_max {
+        Some(bytes) => (bytes / parts).max(bytes.min(1 << 20)),
+        None => budget.unapplied_bytes(drives, parts),
+    };
     let options = || DiskStoreOptions {
-        unapplied_bytes_max: store
-            .unapplied_bytes_max
-            .map_or(budget.unapplied_bytes(drives, parts), |bytes| {
-                (bytes / parts).max(bytes.min(1 << 20))
-            }),
+        unapplied_bytes_max,
         payload_cache_bytes: (arena_bytes / PAYLOAD_DIVISOR) as u64,
         map_cache_bytes,
         spare: SpareSpace::default(),
@@ -265,7 +265,7 @@ pub fn open(
     Ok(DiskParts { label: path.display().to_string(), disk, disk_store, recovery, locked_ms })
 }
 
-/// The volumes that have a replica on this node in the catalogue, but not in `held`.
+/// The stripes that have a replica on this node in the catalogue, but not in `held`.
 pub fn volumes_with_missing_replicas(
     catalogue: &Catalogue,
     me: NodeId,

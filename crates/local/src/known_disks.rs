@@ -4,8 +4,14 @@
 //! The file `opened` in the data directory has a version line, followed by one line per disk with
 //! its id and its absolute path.
 
-use crate::{added_disks::read_list, data_dir::restore_file, error::NodeError, mounts};
+use crate::{
+    added_disks::read_list,
+    data_dir::{if_found, restore_file},
+    error::NodeError,
+    mounts,
+};
 use holdfast_io::crashsafe;
+use holdfast_replica::drive_of_further_parts;
 use holdfast_types::DriveId;
 use parking_lot::Mutex;
 use std::{
@@ -30,31 +36,18 @@ pub struct KnownDisks {
 impl KnownDisks {
     /// Reads the list. A missing file, or one with an unknown version, counts as empty.
     pub fn load(file: PathBuf) -> io::Result<Self> {
-        let held = match read_list(&file, FIRST_LINE) {
-            Ok(text) => parse(&text),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
-            Err(error) => return Err(error),
-        };
+        let held = parse(&if_found(read_list(&file, FIRST_LINE))?.unwrap_or_default());
         Ok(Self { file: Arc::new(file), entries: Arc::new(Mutex::new(held)) })
     }
 
     /// Refuses a blank path if its file system is not mounted or it previously held a disk.
     pub(crate) fn check(&self, path: &Path) -> Result<(), NodeError> {
-        let has_parts = || {
-            holdfast_replica::drive_of_further_parts(path)
-                .is_some_and(|it| self.at(path) == Some(it))
-        };
+        let has_parts = || drive_of_further_parts(path).is_some_and(|it| self.at(path) == Some(it));
         if !is_blank(path) || has_parts() {
             return Ok(());
         }
-        let path = path.to_owned();
-        if let Some(missing) = mounts::missing(&path) {
-            return Err(NodeError::NotMounted { path, missing });
-        }
-        match self.at(&path) {
-            Some(drive) => Err(NodeError::BlankDisk { path, drive }),
-            None => Ok(()),
-        }
+        mounts::check(path)?;
+        self.at(path).map_or(Ok(()), |drive| Err(NodeError::BlankDisk { path: path.into(), drive }))
     }
 
     /// The paths at which disks have been opened.
@@ -112,10 +105,8 @@ impl KnownDisks {
 /// The number of parts of the disk that the node in `data_dir` last opened at `path`, or else 1.
 #[must_use]
 pub fn known_parts(data_dir: &Path, path: &Path) -> usize {
-    KnownDisks::load(data_dir.join(FILE))
-        .ok()
-        .and_then(|it| it.at(path))
-        .map_or(1, |id| id.parts().len())
+    let drive = KnownDisks::load(data_dir.join(FILE)).ok().and_then(|it| it.at(path));
+    drive.map_or(1, |it| it.parts().len())
 }
 
 /// Whether a directory has no superblock, or a device starts with zeroes. An unreadable device does
@@ -146,8 +137,8 @@ fn parse(text: &str) -> BTreeMap<PathBuf, DriveId> {
         return BTreeMap::new();
     }
     let disk = |line: &str| {
-        let (disk, path) = line.split_once(' ')?;
-        Some((path.into(), disk.parse().ok()?))
+        let (drive, path) = line.split_once(' ')?;
+        Some((path.into(), drive.parse().ok()?))
     };
     lines.filter_map(disk).collect()
 }

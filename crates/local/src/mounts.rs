@@ -8,7 +8,7 @@
 //!   that marker, if it has permission, when its data is on a mount that `/etc/fstab` does not
 //!   list.
 
-use crate::error::NotMounted;
+use crate::error::{NodeError, NotMounted};
 use holdfast_io::{
     crashsafe,
     mountinfo::{self, MountEntry, unescaped},
@@ -28,8 +28,13 @@ const FSTAB: &str = "/etc/fstab";
 /// File systems that are empty after each boot, and therefore get no marker.
 const VOLATILE_FILE_SYSTEMS: [&str; 2] = ["tmpfs", "ramfs"];
 
-/// Returns the missing mount at or above `path`, if there is one.
-pub(crate) fn missing(path: &Path) -> Option<NotMounted> {
+/// Fails if a mount at or above `path` is missing.
+pub(crate) fn check(path: &Path) -> Result<(), NodeError> {
+    missing(path)
+        .map_or(Ok(()), |missing| Err(NodeError::NotMounted { path: path.into(), missing }))
+}
+
+fn missing(path: &Path) -> Option<NotMounted> {
     let path = resolved(path);
     let mounted = mountinfo::all().ok()?;
     let on = mount_of(&path, &mounted)?;

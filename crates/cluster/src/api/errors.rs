@@ -2,15 +2,25 @@
 
 use crate::{
     member::{Cluster, PROPOSE_MAX, name_of},
+    peer::QueryError,
     security::volume_keys,
 };
-use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
-use holdfast_meta::{
-    BackupRejection, BlockReason, Drive, FeatureLevel, LevelBlocked, ProposeError, Rejected,
-    SnapshotRejection, Volume, VolumeName,
+use holdfast_api::types::{
+    ErrorBody,
+    ErrorCode::{self, Conflict, Invalid, NotFound},
+    Reason,
 };
-use holdfast_types::{NodeId, advice};
+use holdfast_meta::{
+    BackupRejection, BlockReason, Catalogue, Command, CommandOutcome, Drive, FeatureLevel,
+    LevelBlocked, ProposeError, Rejected, SnapshotRejection, Volume, VolumeName,
+};
+use holdfast_types::{DiskId, NodeId, advice};
 use std::{fmt::Display, str::FromStr};
+
+/// Proposes a command on behalf of a request.
+pub async fn propose(cluster: &Cluster, command: Command) -> Result<CommandOutcome, ErrorBody> {
+    cluster.propose(command).await.map_err(|error| refused(cluster, error))
+}
 
 /// Converts a failed proposal into an API error.
 pub fn refused(cluster: &Cluster, error: ProposeError) -> ErrorBody {
@@ -38,7 +48,11 @@ pub fn refused(cluster: &Cluster, error: ProposeError) -> ErrorBody {
 
 fn rejection(cluster: &Cluster, rejected: Rejected) -> ErrorBody {
     let (code, reason, remedy) = match &rejected {
-        Rejected::Attached(node) => return attached(&name_of(cluster, *node)),
+        Rejected::Attached(node) => {
+            let message = format!("the volume is attached to node {}", name_of(cluster, *node));
+            let remedy = "detach it first (holdfast volume detach)";
+            return ErrorBody::new(Conflict, message, remedy).because(Reason::Attached);
+        }
         Rejected::HoldsAttachment(volume) => {
             // Attaching a snapshot elsewhere would only add a reader.
             let catalogue = cluster.catalogue();
@@ -50,44 +64,33 @@ fn rejection(cluster: &Cluster, rejected: Rejected) -> ErrorBody {
                 ),
                 None => "attach it elsewhere, or detach it, first".to_owned(),
             };
-            return ErrorBody::new(
-                ErrorCode::Conflict,
-                format!("volume {volume} is attached to the node"),
-                remedy,
-            )
-            .because(Reason::InUse);
+            let message = format!("volume {volume} is attached to the node");
+            return ErrorBody::new(Conflict, message, remedy).because(Reason::InUse);
         }
         Rejected::NotAttached(Some(node)) => {
             let message = format!("the volume is attached to node {}", name_of(cluster, *node));
-            return ErrorBody::new(ErrorCode::Conflict, message, "")
-                .because(Reason::AttachedElsewhere);
+            return ErrorBody::new(Conflict, message, "").because(Reason::AttachedElsewhere);
         }
-        Rejected::NoVolume(_) => (ErrorCode::NotFound, Reason::NoVolume, ""),
-        Rejected::NoNode(_) => (ErrorCode::NotFound, Reason::NoNode, ""),
-        Rejected::NoDisk(_) => (ErrorCode::NotFound, Reason::NoDisk, ""),
-        Rejected::Geometry(_) | Rejected::Text(_) => (ErrorCode::Invalid, Reason::Other, ""),
-        Rejected::Members(_) => {
-            (ErrorCode::Invalid, Reason::Other, "request a different number of replicas")
+        Rejected::NoVolume(_) => (NotFound, Reason::NoVolume, ""),
+        Rejected::NoNode(_) => (NotFound, Reason::NoNode, ""),
+        Rejected::NoDisk(_) => (NotFound, Reason::NoDisk, ""),
+        Rejected::Geometry(_) | Rejected::Text(_) => (Invalid, Reason::Other, ""),
+        Rejected::Members(_) => (Invalid, Reason::Other, "request a different number of replicas"),
+        Rejected::EpochMoved { .. } => (Conflict, Reason::OtherEpoch, "try again"),
+        Rejected::GenerationMoved { .. } => (Conflict, Reason::Other, "try again"),
+        Rejected::NotAttached(None) => (Conflict, Reason::AttachedElsewhere, ""),
+        Rejected::AttachmentMoved { .. } => (Conflict, Reason::OtherAttachment, ""),
+        Rejected::NameTaken(_) => (Conflict, Reason::Exists, ""),
+        Rejected::Shrinks { .. } => (Conflict, Reason::WouldShrink, ""),
+        Rejected::Deleting(_) => (Conflict, Reason::Deleting, ""),
+        Rejected::DeletionProtected(_) => {
+            (Conflict, Reason::DeletionProtected, "unlock it first (holdfast volume unlock)")
         }
-        Rejected::EpochMoved { .. } => (ErrorCode::Conflict, Reason::OtherEpoch, "try again"),
-        Rejected::GenerationMoved { .. } => (ErrorCode::Conflict, Reason::Other, "try again"),
-        Rejected::NotAttached(None) => (ErrorCode::Conflict, Reason::AttachedElsewhere, ""),
-        Rejected::AttachmentMoved { .. } => (ErrorCode::Conflict, Reason::OtherAttachment, ""),
-        Rejected::NameTaken(_) => (ErrorCode::Conflict, Reason::Exists, ""),
-        Rejected::Shrinks { .. } => (ErrorCode::Conflict, Reason::WouldShrink, ""),
-        Rejected::Deleting(_) => (ErrorCode::Conflict, Reason::Deleting, ""),
-        Rejected::DeletionProtected(_) => (
-            ErrorCode::Conflict,
-            Reason::DeletionProtected,
-            "unlock it first (holdfast volume unlock)",
-        ),
-        Rejected::TooFewNodes { .. } | Rejected::NoPlacement(_) => {
-            (ErrorCode::Conflict, Reason::NoPlace, "")
-        }
-        Rejected::HoldsReplicas(_) => (ErrorCode::Conflict, Reason::InUse, ""),
+        Rejected::TooFewNodes { .. } | Rejected::NoPlacement(_) => (Conflict, Reason::NoPlace, ""),
+        Rejected::HoldsReplicas(_) => (Conflict, Reason::InUse, ""),
         Rejected::Backup(rejection) => classify_backup_rejection(rejection),
         Rejected::Snapshot(rejection) => classify_snapshot_rejection(rejection),
-        _ => (ErrorCode::Conflict, Reason::Other, ""),
+        _ => (Conflict, Reason::Other, ""),
     };
     ErrorBody::new(code, with_names(cluster, &rejected.to_string()), remedy).because(reason)
 }
@@ -102,7 +105,6 @@ fn with_names(cluster: &Cluster, message: &str) -> String {
 }
 
 fn classify_snapshot_rejection(rejection: &SnapshotRejection) -> (ErrorCode, Reason, &'static str) {
-    use ErrorCode::{Conflict, Invalid, NotFound};
     use SnapshotRejection as Why;
     match rejection {
         Why::NoSnapshot(_) => (NotFound, Reason::NoSnapshot, "see `holdfast snapshot list`"),
@@ -141,16 +143,12 @@ pub async fn require_level(cluster: &Cluster, level: FeatureLevel) -> Result<(),
 
 /// Refuses to attach a volume to a node that lacks its key.
 pub async fn check_key(cluster: &Cluster, node: NodeId, volume: &Volume) -> Result<(), ErrorBody> {
-    let can = volume_keys::can_serve(cluster, node, volume.id).await;
-    can.map_err(|error| {
-        let has_answered = matches!(error.cause, crate::peer::QueryError::Failed(_));
-        let remedy = if has_answered {
-            ""
-        } else {
-            "the node may be down or cut off; see `holdfast status`"
-        };
-        ErrorBody::new(ErrorCode::Conflict, error.to_string(), remedy)
-    })
+    let Err(error) = volume_keys::can_serve(cluster, node, volume.id).await else { return Ok(()) };
+    let remedy = match error.cause {
+        QueryError::Failed(_) => "",
+        _ => "the node may be down or cut off; see `holdfast status`",
+    };
+    Err(ErrorBody::new(Conflict, error.to_string(), remedy))
 }
 
 fn level_blocked(blocked: &LevelBlocked) -> ErrorBody {
@@ -163,17 +161,7 @@ fn level_blocked(blocked: &LevelBlocked) -> ErrorBody {
     } else {
         "run `holdfast cluster raise-level`, which rules out a downgrade"
     };
-    ErrorBody::new(ErrorCode::Conflict, blocked.to_string(), remedy).because(Reason::OldRelease)
-}
-
-/// The error for a volume that is still attached to `node`.
-pub(crate) fn attached(node: &str) -> ErrorBody {
-    ErrorBody::new(
-        ErrorCode::Conflict,
-        format!("the volume is attached to node {node}"),
-        "detach it first (holdfast volume detach)",
-    )
-    .because(Reason::Attached)
+    ErrorBody::new(Conflict, blocked.to_string(), remedy).because(Reason::OldRelease)
 }
 
 /// Looks up a volume by name in the local catalogue.
@@ -181,7 +169,7 @@ pub fn volume(cluster: &Cluster, name: &str) -> Result<Volume, ErrorBody> {
     volume_in(&cluster.catalogue(), name)
 }
 
-pub fn volume_in(catalogue: &holdfast_meta::Catalogue, name: &str) -> Result<Volume, ErrorBody> {
+pub fn volume_in(catalogue: &Catalogue, name: &str) -> Result<Volume, ErrorBody> {
     if VolumeName::parse_with_snapshot(name).is_none() {
         parse::<VolumeName>(name)?;
     }
@@ -190,7 +178,7 @@ pub fn volume_in(catalogue: &holdfast_meta::Catalogue, name: &str) -> Result<Vol
 
 /// Parses a name from a request.
 pub fn parse<T: FromStr<Err: Display>>(name: &str) -> Result<T, ErrorBody> {
-    name.parse().map_err(|error| ErrorBody::new(ErrorCode::Invalid, format!("{error}"), ""))
+    name.parse().map_err(|error| ErrorBody::new(Invalid, format!("{error}"), ""))
 }
 
 /// The error for an unknown volume or attached snapshot.
@@ -199,8 +187,7 @@ pub fn no_volume(name: &str) -> ErrorBody {
         true => ("attached snapshot", "see `holdfast snapshot list`"),
         false => ("volume", "see `holdfast volume list`"),
     };
-    ErrorBody::new(ErrorCode::NotFound, format!("there is no {what} {name}"), remedy)
-        .because(Reason::NoVolume)
+    ErrorBody::new(NotFound, format!("there is no {what} {name}"), remedy).because(Reason::NoVolume)
 }
 
 /// Resolves a node's name or id. `None` means this node.
@@ -208,40 +195,30 @@ pub fn node(cluster: &Cluster, text: Option<&str>) -> Result<NodeId, ErrorBody> 
     let Some(text) = text else { return Ok(cluster.me.id) };
     let catalogue = cluster.catalogue();
     let by_id = || text.parse().ok().and_then(|id| catalogue.node(id));
-    match catalogue.node_by_name(text).or_else(by_id) {
-        Some(node) => Ok(node.id),
-        None => Err(no_node(text)),
-    }
+    catalogue.node_by_name(text).or_else(by_id).map(|it| it.id).ok_or_else(|| no_node(text))
 }
 
 /// Looks up a disk by id in the local catalogue.
 pub fn disk(cluster: &Cluster, text: &str) -> Result<Drive, ErrorBody> {
     let catalogue = cluster.catalogue();
-    let drive = text
-        .parse()
-        .ok()
-        .and_then(|id| catalogue.drive(holdfast_types::DiskId::drive(id)))
-        .cloned();
-    drive.ok_or_else(|| no_disk(text))
+    let drive = text.parse().ok().and_then(|id| catalogue.drive(DiskId::drive(id)));
+    drive.cloned().ok_or_else(|| no_disk(text))
 }
 
 pub fn no_disk(text: &str) -> ErrorBody {
     let message = format!("there is no disk {text}");
-    ErrorBody::new(ErrorCode::NotFound, message, "see `holdfast disk list`").because(Reason::NoDisk)
+    ErrorBody::new(NotFound, message, "see `holdfast disk list`").because(Reason::NoDisk)
 }
 
 pub fn no_node(text: &str) -> ErrorBody {
     let message = format!("there is no node {text}");
-    ErrorBody::new(ErrorCode::NotFound, message, "see `holdfast node list`").because(Reason::NoNode)
+    ErrorBody::new(NotFound, message, "see `holdfast node list`").because(Reason::NoNode)
 }
 
 fn classify_backup_rejection(rejection: &BackupRejection) -> (ErrorCode, Reason, &'static str) {
     use BackupRejection as Why;
-    use ErrorCode::Conflict;
     match rejection {
-        Why::NoTarget(_) => {
-            (ErrorCode::NotFound, Reason::NoTarget, "see `holdfast backup target list`")
-        }
+        Why::NoTarget(_) => (NotFound, Reason::NoTarget, "see `holdfast backup target list`"),
         Why::TargetExists(_) | Why::NameTaken(_) => {
             (Conflict, Reason::Exists, "choose another name")
         }

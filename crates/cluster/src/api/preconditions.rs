@@ -5,9 +5,9 @@ use super::errors;
 use crate::member::Cluster;
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, Reason};
 use holdfast_meta::{
-    Access, Command, CommandOutcome, FeatureLevel, Precondition, ProposeError, Volume,
+    Access, Catalogue, Command, CommandOutcome, FeatureLevel, Precondition, ProposeError, Volume,
 };
-use holdfast_types::{AttachmentNo, Epoch};
+use holdfast_types::{AttachmentNo, Epoch, VolumeId};
 
 /// Looks up a volume in the current catalogue, and checks its id against `if_id`.
 pub async fn volume(cluster: &Cluster, name: &str, expect: &Expect) -> Result<Volume, ErrorBody> {
@@ -67,7 +67,7 @@ pub fn rehearse(
     command: &Command,
 ) -> Result<(), ErrorBody> {
     compare(cluster, volume, expect)?;
-    let applied = holdfast_meta::Catalogue::clone(&cluster.catalogue()).apply(command);
+    let applied = Catalogue::clone(&cluster.catalogue()).apply(command);
     applied.map(drop).map_err(|rejected| errors::refused(cluster, rejected.into()))
 }
 
@@ -79,20 +79,58 @@ pub async fn propose(
     command: Command,
 ) -> Result<CommandOutcome, ErrorBody> {
     let expected = expected(cluster, expect)?;
-    let conditional = command.clone().only_if(volume.id, expected);
-    let level = conditional.minimum_level();
+    let (command, is_checked_here) =
+        plan(command, volume.id, expected, cluster.meta.feature_level());
+    if is_checked_here {
+        compare(cluster, volume, expect)?;
+    }
+    errors::propose(cluster, command).await
+}
+
+/// The form of `command` that a cluster at `level` gets, and whether this node must check the conditions.
+fn plan(
+    command: Command,
+    volume: VolumeId,
+    expected: Precondition,
+    level: FeatureLevel,
+) -> (Command, bool) {
+    let conditional = command.clone().only_if(volume, expected);
+    let needed = conditional.minimum_level();
     // Only the conditional form of a share is idempotent, because each share takes a new number.
     let is_share =
         matches!(command, Command::Attach { access: Access::Restricted { shared: true, .. }, .. });
     let is_plain = expected == Precondition::default() && !is_share;
-    let command = if is_plain && command.minimum_level() <= level {
-        command
-    } else if level >= FeatureLevel::V7 && cluster.meta.feature_level() < FeatureLevel::V7 {
+    if is_plain && command.minimum_level() <= needed {
+        (command, false)
+    } else if needed >= FeatureLevel::V7 && level < FeatureLevel::V7 {
         // Older nodes cannot apply a condition to this command, so only this node checks it.
-        compare(cluster, volume, expect)?;
-        command
+        (command, true)
     } else {
-        conditional
-    };
-    cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))
+        (conditional, false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_meta::SnapshotChange;
+
+    #[test]
+    fn only_this_node_checks_a_condition_that_older_nodes_cannot_apply() {
+        let volume = VolumeId::from_u128(1);
+        let command = Command::Snapshot(SnapshotChange::RequestCheck(volume));
+        for (free, level, is_conditional, is_checked_here) in [
+            (false, FeatureLevel::V6, false, false),
+            (false, FeatureLevel::V7, false, false),
+            (true, FeatureLevel::V6, false, true),
+            (true, FeatureLevel::V7, true, false),
+        ] {
+            let expected = Precondition { free, ..Precondition::default() };
+            let (sent, here) = plan(command.clone(), volume, expected, level);
+            assert_eq!(
+                (matches!(sent, Command::If { .. }), here),
+                (is_conditional, is_checked_here)
+            );
+        }
+    }
 }

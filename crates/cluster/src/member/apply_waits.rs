@@ -1,14 +1,11 @@
 //! Waits that depend on an apply pass, which takes minutes with a large log on a capped disk.
 
-use super::{Cluster, Scope};
+use super::{Cluster, Scope, runner::Retry};
 use crate::peer::{PeerQuery, QueryError};
 use holdfast_meta::{ReplicaMember, Volume};
 use holdfast_types::{Lsn, SlotNo, StripeId};
 use std::time::Duration;
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep, timeout},
-};
+use tokio::{task::JoinSet, time::timeout};
 
 /// How long a request waits for busy disks to apply their logs.
 pub const APPLY_MAX: Duration = Duration::from_secs(600);
@@ -55,20 +52,17 @@ impl Cluster {
         let (replica, from) = (member.replica, SlotNo::new(0));
         let digest = PeerQuery::Digest { stripe, replica, at, from, count: 1 };
         // A replica refuses the digest if it has applied later records too.
-        matches!(
-            self.query(member.node, digest, APPLY_MAX).await,
-            Ok(_) | Err(QueryError::Failed(_))
-        )
+        let answer = self.query(member.node, digest, APPLY_MAX).await;
+        matches!(answer, Ok(_) | Err(QueryError::Failed(_)))
     }
 
     async fn final_commit(&self, stripe: StripeId, member: ReplicaMember) -> Option<Lsn> {
-        let began = Instant::now();
+        let mut retry = Retry::every(POLL_INTERVAL).within(COMMIT_KNOWN_MAX);
         loop {
             let state = self.surviving_state(member.node, stripe, member.replica).await.ok()?;
-            if state.commit >= state.last.lsn || began.elapsed() >= COMMIT_KNOWN_MAX {
+            if state.commit >= state.last.lsn || !retry.again().await {
                 return Some(state.commit);
             }
-            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -46,12 +46,6 @@ impl BrokenPaths {
 }
 
 impl Cluster {
-    /// Fetches the broken paths that begin at `nodes` or at this node.
-    pub(crate) async fn broken_paths(&self, nodes: Vec<NodeId>) -> BrokenPaths {
-        let scope = Scope::disks(nodes.into_iter().chain([self.me.id]));
-        self.states(&scope, &[Topic::PathFaults]).await.broken_paths()
-    }
-
     /// Asks `nodes` and this node for all that decides whether they can start an engine.
     pub async fn engine_hosts(&self, nodes: Vec<NodeId>) -> NodeStates {
         let scope = Scope::disks(nodes.into_iter().chain([self.me.id]));
@@ -88,18 +82,21 @@ impl Cluster {
     pub async fn move_loses_quorum(&self, volume: VolumeId, to: NodeId) -> bool {
         let catalogue = self.catalogue();
         let Some(at) = catalogue.volume(volume).and_then(|it| it.attached) else { return false };
-        // An idle compute node sends no regular probes, so it may not know its broken paths. A
-        // restricted node answers no queries, and the catalogue gives it no engine.
-        let is_idle =
-            catalogue.node(to).is_some_and(|it| catalogue.is_idle(it) && !it.is_restricted());
-        if is_idle
-            && catalogue.feature_level() >= FeatureLevel::V8
+        if needs_test(&catalogue, to)
             && Box::pin(self.test_quorum(volume, to)).await == Some(false)
             && Box::pin(self.test_quorum(volume, at.node)).await == Some(true)
         {
             return true;
         }
         // A probe fails at both ends of a link, so the engine's own faults do not show that it has stopped.
-        self.broken_paths(vec![to]).await.cut_off(&catalogue, (volume, to), |_| true)
+        let states = self.states(&Scope::disks([to, self.me.id]), &[Topic::PathFaults]).await;
+        states.broken_paths().cut_off(&catalogue, (volume, to), |_| true)
     }
+}
+
+/// An idle compute node sends no regular probes, so it may not know its broken paths. A restricted
+/// node answers no queries, and the catalogue gives it no engine.
+fn needs_test(catalogue: &Catalogue, node: NodeId) -> bool {
+    catalogue.node(node).is_some_and(|it| catalogue.is_idle(it) && !it.is_restricted())
+        && catalogue.feature_level() >= FeatureLevel::V8
 }

@@ -122,6 +122,16 @@ impl Cluster {
     }
 }
 
+/// Describes the `clocks` that disagree with the cluster's time.
+fn wrong_clocks(mut clocks: BTreeMap<NodeId, u64>, agreed_s: u64) -> Vec<(Subject, String)> {
+    clocks.retain(|_, at_s| at_s.abs_diff(agreed_s) > TOLERANCE_S);
+    let wrong = clocks.into_iter().map(|(node, at_s)| {
+        let direction = if at_s > agreed_s { "ahead" } else { "behind" };
+        (Subject::Node(node), format!("it is {} s {direction}", at_s.abs_diff(agreed_s)))
+    });
+    wrong.collect()
+}
+
 /// Follows the voters' clocks. The leader reads those of all active nodes, and reports the ones that
 /// are wrong. An idle compute node reads none, because there may be hundreds of them.
 pub struct ClockReader {
@@ -163,12 +173,8 @@ impl Controller for ClockReader {
         clock.estimator.lock().set_others(clock.uptime_s(), clocks.values().copied());
         let agreed_s = clock.read().now_s;
         clocks.insert(cluster.me.id, now_s());
-        clocks.retain(|_, at_s| self.leads && at_s.abs_diff(agreed_s) > TOLERANCE_S);
-        let wrong = clocks.into_iter().map(|(node, at_s)| {
-            let direction = if at_s > agreed_s { "ahead" } else { "behind" };
-            (Subject::Node(node), format!("it is {} s {direction}", at_s.abs_diff(agreed_s)))
-        });
-        cluster.failures.set(TaskKind::ClockSkew, wrong.collect());
+        let wrong = if self.leads { wrong_clocks(clocks, agreed_s) } else { Vec::new() };
+        cluster.failures.set(TaskKind::ClockSkew, wrong);
         // A node that has just started or joined reads sooner, because it has no second opinion.
         let is_new = clock.started.elapsed() < READ_INTERVAL;
         if is_new { Next::After(READ_INTERVAL / 10) } else { Next::Idle }

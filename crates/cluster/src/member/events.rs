@@ -10,7 +10,7 @@ use super::{
 };
 use crate::peer::LocalEvent;
 use holdfast_io::crashsafe;
-use holdfast_local::clock::now;
+use holdfast_local::{clock::now_ms, data_dir::if_found};
 use holdfast_types::StripeId;
 use parking_lot::Mutex;
 use std::{
@@ -54,29 +54,20 @@ struct SavedEvents {
 impl EventLog {
     /// Loads the events of earlier runs, and skips lines that cannot be parsed.
     pub fn load(file: PathBuf) -> io::Result<Self> {
-        let text = match std::fs::read(&file) {
-            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            Err(error) => return Err(error),
-        };
+        let bytes = if_found(std::fs::read(&file))?.unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
         let mut held: VecDeque<_> =
             text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         held.drain(..held.len().saturating_sub(RETAINED_MAX));
-        let (held, unsaved) = (Arc::new(Mutex::new(held)), Arc::default());
-        Ok(Self {
-            file: Arc::new(file),
-            entries: held,
-            unsaved,
-            saved: Arc::default(),
-            repeats: Arc::default(),
-        })
+        let (unsaved, saved, repeats) = Default::default();
+        Ok(Self { file: Arc::new(file), entries: Arc::new(held.into()), unsaved, saved, repeats })
     }
 
     /// Records an event. `what` is one sentence that begins with its subject, such as a volume.
     pub fn record(&self, what: impl Into<String>) {
         let mut held = self.entries.lock();
         let number = held.back().map_or(1, |last| last.number + 1);
-        let at_ms = now().as_millis() as u64;
+        let at_ms = now_ms();
         if held.len() >= RETAINED_MAX {
             held.pop_front();
         }

@@ -2,9 +2,9 @@
 //!
 //! A short timeout cannot do that, because a healthy disk delays a scrub in favour of its clients.
 
-use super::{Cluster, SILENT_MS, Scope};
+use super::{Cluster, SILENT_MS, Scope, runner::Retry};
 use crate::peer::{DiskPace, QueryError, Topic};
-use holdfast_types::{Backoff, DiskId, DriveId, NodeId};
+use holdfast_types::{DiskId, DriveId, NodeId};
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
@@ -52,18 +52,17 @@ async fn until_hung(
     drive: DriveId,
     without_read_max: Duration,
 ) -> QueryError {
-    let mut backoff = Backoff::new(CHECK_FIRST, CHECK_MAX);
+    let mut checks = Retry::backoff(CHECK_FIRST, CHECK_MAX).pausing_first();
     let began = Instant::now();
     loop {
-        tokio::time::sleep(backoff.next_delay()).await;
+        checks.next().await;
         let silent_ms = cluster.silent_ms(node).await.unwrap_or(0);
         if silent_ms >= SILENT_MS && !cluster.has_detour(node) {
             return QueryError::Silent { silent_ms };
         }
         let states = cluster.states(&Scope::disks([node]), &[Topic::Vitals]).await;
-        if states.vitals(node).into_iter().flat_map(|it| &it.disk_paces).any(|(disk, pace)| {
-            *disk == drive && has_stalled(pace, began.elapsed(), without_read_max)
-        }) {
+        let mut paces = states.vitals(node).into_iter().flat_map(|it| &it.disk_paces);
+        if paces.any(|it| it.0 == drive && has_stalled(&it.1, began.elapsed(), without_read_max)) {
             return QueryError::Failed("its disk has stalled".to_owned());
         }
     }

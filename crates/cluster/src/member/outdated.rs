@@ -1,13 +1,13 @@
 //! Finds out whether the catalogue is older than this node's disks, and tells the cluster (ADR 0102).
 
-use super::{Cluster, PROPOSE_MAX};
+use super::{Cluster, PROPOSE_MAX, plan};
 use crate::peer::SurvivingState;
 use futures_util::future::join_all;
 use holdfast_engine::runtime::ShardStatus;
 use holdfast_local::clock::now_ms;
 use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, Incarnation, LabelReport, MEMBERS_MAX, NewerReplica,
-    ProgressChange, ProposeError, ReplicaMember, SnapshotChange, SnapshotLabel, StripeRef,
+    Catalogue, Command, FeatureLevel, Incarnation, LabelReport, NewerReplica, ProposeError,
+    ReplicaMember, SnapshotChange, SnapshotLabel, StripeRef,
 };
 use holdfast_reconcile::label_report;
 use holdfast_replica::VolumeReport;
@@ -19,8 +19,6 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// The replicas in one command, which keeps it below the size limit.
-const REPLICAS_MAX: usize = 512;
 /// The most orphans that a node names in its vitals.
 const ORPHANS_NAMED_MAX: usize = 10;
 
@@ -60,7 +58,7 @@ impl Cluster {
 
     /// Whether a snapshot that the catalogue lacks may have been forgotten rather than deleted.
     pub fn may_have_forgotten(&self, stripe: StripeId, id: SnapshotId, lsn: Lsn) -> bool {
-        let is_after_start = self.outdated.at_start.get().is_some_and(|(own, _)| {
+        let is_after_start = self.catalogue_at_start().is_some_and(|own| {
             own.feature_level() >= FeatureLevel::V8
                 && own.snapshot(id.whole()).is_none()
                 && own.stripe(stripe).is_some_and(|it| own.bounds(it).commit.1 < lsn)
@@ -76,20 +74,27 @@ impl Cluster {
         stripe: StripeRef<'_>,
         held: &[SnapshotReport],
     ) -> Result<(), ProposeError> {
+        self.check_catalogue(&ShardStatus::default(), self.has_forgotten(before, stripe, held))
+            .await
+    }
+
+    fn has_forgotten(
+        &self,
+        before: &Catalogue,
+        stripe: StripeRef<'_>,
+        held: &[SnapshotReport],
+    ) -> bool {
         // After `volume recover`, the survivor may instead have missed the snapshot's deletion.
-        let own = self.outdated.at_start.get().and_then(|(own, _)| own.stripe(stripe.id));
-        if own.is_none_or(|it| it.history != stripe.history) {
-            return Ok(());
-        }
+        let own = self.catalogue_at_start().and_then(|own| own.stripe(stripe.id));
         // A gap protects the snapshots that are dated before it.
         let gap_ms = self.last_gap().0 / 1000;
         let is_exposed = |label: SnapshotLabel| label.name.is_some() && label.created_ms > gap_ms;
-        let has_forgotten = held.iter().any(|it| {
+        let is_forgotten = |it: &SnapshotReport| {
             before.snapshot(it.id).is_none()
                 && it.history == stripe.history
                 && SnapshotLabel::from_bytes(&it.label).is_some_and(is_exposed)
-        });
-        self.check_catalogue(&ShardStatus::default(), has_forgotten).await
+        };
+        own.is_some_and(|it| it.history == stripe.history) && held.iter().any(is_forgotten)
     }
 
     /// Requests a snapshot check if `voter` has deleted a snapshot that the catalogue lists as ready.
@@ -107,21 +112,14 @@ impl Cluster {
         }
         let held = self.replica_snapshots(stripe.id, voter).await.ok()?;
         let held: BTreeSet<_> = held.iter().map(|it| it.id.whole()).collect();
-        let lacks_one = |catalogue: &Catalogue| {
-            let absent =
-                catalogue.snapshots_of(stripe.volume.id).filter(|it| !held.contains(&it.id));
-            let mut lsns = absent.filter_map(|it| it.lsn_on(stripe.id));
-            lsns.any(|lsn| lsn != Lsn::ZERO && before.holds(stripe.history, lsn))
-        };
+        let lacks_one = || plan::lacks_listed_snapshot(&self.catalogue(), stripe, &before, &held);
         // The replica may have been reset while it was read.
-        if !lacks_one(&self.catalogue())
-            || !state().await.ok()?.holds(stripe.history, before.commit)
-        {
+        if !lacks_one() || !state().await.ok()?.holds(stripe.history, before.commit) {
             return Some(false);
         }
         // The metadata group commits every deletion before an engine logs it.
         self.meta.read_barrier(PROPOSE_MAX).await.ok()?;
-        if !lacks_one(&self.catalogue()) {
+        if !lacks_one() {
             return Some(false);
         }
         let request = SnapshotChange::RequestCheck(stripe.volume.id);
@@ -148,17 +146,9 @@ impl Cluster {
         let states = join_all(asked).await;
         let seen = states.into_iter().flatten().map(|it| it.last.epoch).fold(promised, Epoch::max);
         self.meta.read_barrier(PROPOSE_MAX).await?;
-        let Some(volume) = self.volume(id).filter(|it| it.epoch < seen) else { return Ok(()) };
-        let Some(snapshot) = volume.revert else { return Ok(()) };
-        // The check completes a revert that has reached only some stripes.
-        self.propose(Command::Snapshot(SnapshotChange::RequestCheck(id))).await?;
-        let end = SnapshotChange::EndRevert {
-            volume: id,
-            epoch: volume.epoch,
-            snapshot,
-            succeeded: false,
-        };
-        self.propose(Command::Snapshot(end)).await?;
+        let Some(volume) = self.volume(id) else { return Ok(()) };
+        let Some(commands) = plan::revert_cancellation(&volume, seen) else { return Ok(()) };
+        self.propose_all(commands).await?;
         self.events.record(format!(
             "volume {}: its pending revert is cancelled, because its replicas are newer than the catalogue",
             volume.name
@@ -182,17 +172,12 @@ impl Cluster {
         let mut reported = self.outdated.reported.lock().await;
         let mut newer = self.newer_replicas(status);
         newer.retain(|it| !reported.contains(&it.replica));
-        let mut batches: Vec<_> = newer.chunks(REPLICAS_MAX).map(<[_]>::to_vec).collect();
-        match batches.is_empty() {
-            true if is_known => batches.push(Vec::new()),
-            true => return Ok(()),
-            false => {}
-        }
         let (incarnation, now_us) = (self.meta.status().incarnation, now_ms().saturating_mul(1000));
-        for replicas in batches {
-            let change = ProgressChange::Outdated { incarnation, now_us, replicas };
-            self.propose(Command::Progress(change)).await?;
+        let commands = plan::outdated_reports(&newer, is_known, incarnation, now_us);
+        if commands.is_empty() {
+            return Ok(());
         }
+        self.propose_all(commands).await?;
         if reported.is_empty() {
             let event = format!(
                 "node {}: the catalogue is older than what this node has seen, as after metadata was \
@@ -207,42 +192,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives the group back the commits that it has lost, so that no engine starts without them.
-    pub(super) async fn restore_lost_commits(&self) -> Result<(), ProposeError> {
-        let (catalogue, node) = (self.catalogue(), self.me.id);
-        let own = self.meta.lost_catalogue();
-        let Some(own) = own.filter(|_| catalogue.feature_level() >= FeatureLevel::V8) else {
-            return Ok(());
-        };
-        let mut lost = Vec::new();
-        for stripe in catalogue.stripes() {
-            // An engine on another node may have begun to serve.
-            if catalogue.engine_node(stripe.volume).is_none_or(|it| it == node) {
-                lost.extend(catalogue.lost_commit(own, stripe).map(|report| (stripe, report)));
-            }
-        }
-        for batch in lost.chunks(REPLICAS_MAX / MEMBERS_MAX) {
-            let (mut reports, mut voters) = (Vec::new(), Vec::new());
-            for (stripe, report) in batch {
-                let others = stripe.set.members.iter().filter(|it| it.node != node);
-                voters.extend(others.map(|it| (stripe.id, it.replica)));
-                reports.push(report.clone());
-            }
-            self.propose(Command::Progress(ProgressChange::RolledBack(voters))).await?;
-            let record = ProgressChange::Record { node, log_index: 0, reports };
-            self.propose(Command::Progress(record)).await?;
-        }
-        Ok(())
-    }
-
     fn newer_replicas(&self, status: &ShardStatus) -> Vec<NewerReplica> {
         let (catalogue, incarnation) = (self.catalogue(), self.meta.status().incarnation);
         // A node that has rejoined its group, or joined a recovered one, had the later metadata.
-        let own = self.outdated.at_start.get().filter(|_| !self.meta.has_left_fork());
+        let own = self.catalogue_at_start().filter(|_| !self.meta.has_left_fork());
         let compare = |held: LabelReport| {
             let mut newer = catalogue.newer_replica(incarnation, &held)?;
             newer.is_node_restored = held.replica_label.as_ref()?.incarnation == incarnation
-                && own.is_some_and(|(own, _)| own.newer_replica(incarnation, &held).is_some());
+                && own.is_some_and(|own| own.newer_replica(incarnation, &held).is_some());
             Some(newer)
         };
         reports(status).filter_map(compare).collect()
@@ -259,7 +216,7 @@ impl Cluster {
             )
     }
 
-    /// Updates which of `volumes`, whose local replicas `status` lists, are orphans.
+    /// Updates which of `stripes`, whose local replicas `status` lists, are orphans.
     pub fn note_orphans(&self, stripes: &[StripeId], status: &ShardStatus) {
         let (catalogue, mut orphans) = (self.catalogue(), self.outdated.orphans.lock());
         orphans.retain(|id, _| !stripes.contains(id));

@@ -5,9 +5,9 @@ use super::{
     runner::{Controller, Next, Schedule},
 };
 use crate::peer::{PathFault, Router, Symptom, suspect_paths};
+use futures_util::future::join_all;
 use holdfast_types::NodeId;
 use std::time::Duration;
-use tokio::task::JoinSet;
 
 /// The interval at which the engines hear of a failing path.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,14 +40,16 @@ impl Cluster {
         self.links.path_faults()
     }
 
+    /// Remembers the failing paths of an idle compute node for a few seconds.
     pub fn record_announced_faults(&self, from: NodeId, faults: Vec<PathFault>) {
         if self.catalogue().is_compute(from) {
-            self.links.record_announced_faults(from, faults);
+            self.links.paths.lock().record_announced(from, faults);
         }
     }
 
+    /// The failing paths that idle compute nodes have recently announced.
     pub fn announced_faults(&self) -> Vec<(NodeId, Vec<PathFault>)> {
-        self.links.announced_faults()
+        self.links.paths.lock().announced()
     }
 
     /// Whether another node forwards this node's requests to `node`.
@@ -57,15 +59,10 @@ impl Cluster {
 
     /// Looks for detours to `nodes`, which have not answered. Returns whether it has found any.
     pub async fn find_detours(&self, nodes: Vec<NodeId>) -> bool {
-        let mut searches = JoinSet::new();
         if !nodes.is_empty() {
             suspect_paths(&self.links, &self.meta);
         }
-        for node in nodes {
-            let links = self.links.clone();
-            searches.spawn(async move { links.find_detour(node).await });
-        }
-        searches.join_all().await.contains(&true)
+        join_all(nodes.into_iter().map(|node| self.links.find_detour(node))).await.contains(&true)
     }
 
     /// Whether the path to `node` has no detour, and a lasting fault that stops packets of this size.

@@ -2,12 +2,12 @@
 //! (ADR 0102). No client request waits for this.
 
 use super::{
-    Cluster, name_of,
+    Cluster, name_of, plan,
     runner::{Controller, Next, Schedule},
 };
 use holdfast_engine::runtime::EngineFindings;
 use holdfast_meta::{Catalogue, Command, FeatureLevel, ProgressChange, ProposeError};
-use holdfast_types::{NodeId, StripeId, advice};
+use holdfast_types::advice;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{Mutex, Notify},
@@ -22,8 +22,6 @@ const INTERVAL_PER_NODE: Duration = Duration::from_millis(100);
 const INTERVAL_PER_ENGINE: Duration = Duration::from_millis(2);
 /// Attaches and set changes shorten the interval by at most this factor.
 const URGENT_DIVISOR: u32 = 10;
-/// The reports in one command, which keeps it below the size limit with seven voters each.
-const REPORTS_MAX: usize = 192;
 /// How long a detach or a shutdown waits for its record, which takes one commit if there is a quorum.
 const LAST_RECORD_MAX: Duration = Duration::from_millis(500);
 
@@ -93,30 +91,13 @@ impl Cluster {
         let catalogue = self.catalogue();
         if catalogue.feature_level() >= FeatureLevel::V8 {
             self.propose_divergences(&backlog.findings).await?;
-            self.propose_reports(&catalogue, &backlog).await?;
+            let earlier = backlog.done.as_ref().map(|(_, it)| &**it);
+            let own_log = (self.me.id, self.meta.status().last_applied);
+            let records = plan::progress_records(&catalogue, earlier, own_log, &backlog.findings);
+            self.propose_all(records).await?;
         }
         let (engines, done) = (backlog.findings.progress.len(), Some((began, catalogue)));
         *backlog = Backlog { findings: EngineFindings::default(), engines, done };
-        Ok(())
-    }
-
-    async fn propose_reports(
-        &self,
-        catalogue: &Catalogue,
-        backlog: &Backlog,
-    ) -> Result<(), ProposeError> {
-        let (node, log_index) = (self.me.id, self.meta.status().last_applied);
-        let reports = backlog.findings.progress.values();
-        let news: Vec<_> = reports.filter(|it| catalogue.is_news(it)).cloned().collect();
-        let mut batches: Vec<_> = news.chunks(REPORTS_MAX).map(<[_]>::to_vec).collect();
-        let earlier = backlog.done.as_ref();
-        if batches.is_empty() && earlier.is_some_and(|(_, it)| has_new_duty(catalogue, it, node)) {
-            batches.push(Vec::new());
-        }
-        for reports in batches {
-            let record = ProgressChange::Record { node, log_index, reports };
-            self.propose(Command::Progress(record)).await?;
-        }
         Ok(())
     }
 
@@ -124,16 +105,13 @@ impl Cluster {
         let catalogue = self.catalogue();
         for (&stripe, &(epoch, replica)) in &findings.diverged {
             let Some(held) = catalogue.stripe(stripe) else { continue };
-            let Some(copy) = held.set.all().find(|copy| copy.replica == replica) else { continue };
-            if held.doubted(holdfast_meta::Doubt::Diverged).any(|it| it == replica) {
-                continue;
-            }
+            let Some(node) = plan::unmarked_divergence(held, replica) else { continue };
             let change = ProgressChange::Diverged { stripe, epoch, replica };
             match self.propose(Command::Progress(change)).await {
                 Ok(_) => self.events.record_for(stripe, format!(
                     "volume {0}: the replica on {1} has acknowledged writes that the others lack; \
                      `{2}` shows both histories",
-held.volume.described_name(), name_of(self, copy.node), advice::recover(&held.volume.shown_name())
+                    held.volume.described_name(), name_of(self, node), advice::recover(&held.volume.shown_name())
                 )),
                 Err(ProposeError::Rejected(_)) => {}
                 Err(error) => return Err(error),
@@ -141,15 +119,4 @@ held.volume.described_name(), name_of(self, copy.node), advice::recover(&held.vo
         }
         Ok(())
     }
-}
-
-/// Whether a replica on `node` votes in another epoch or set than in the `earlier` catalogue. The
-/// node then records its own log, so that an image from before that change is recognised.
-fn has_new_duty(catalogue: &Catalogue, earlier: &Catalogue, node: NodeId) -> bool {
-    let duty = |catalogue: &Catalogue, id: StripeId| {
-        let stripe = catalogue.stripe(id)?;
-        let votes = stripe.set.members.iter().any(|member| member.node == node);
-        votes.then_some((stripe.volume.epoch, stripe.set.generation))
-    };
-    catalogue.changed_stripes(earlier).any(|id| duty(catalogue, id) > duty(earlier, id))
 }

@@ -1,9 +1,11 @@
 //! Queries to the nodes of the cluster, this one included.
 
-use super::Cluster;
+use super::{Cluster, runner::Retry};
 use crate::peer::{
     PeerQuery, PeerResponse, QueryError, RebuildReport, ScrubRecord, SurvivingState, UsageReport,
 };
+use futures_util::future::join_all;
+use holdfast_meta::{ReplicaMember, ReplicaState};
 use holdfast_types::{NodeId, ReplicaId, StripeId, VolumeId};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 use tokio::task::JoinSet;
@@ -18,6 +20,8 @@ pub const SILENT_MS: u64 = 3000;
 /// How long a stopping node covers for voters that trail, and how often it asks about them.
 const COVER_MAX: Duration = Duration::from_secs(20);
 const COVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+type Answers = BTreeMap<NodeId, Result<PeerResponse, QueryError>>;
 
 impl Cluster {
     /// Asks any node, this one included.
@@ -35,9 +39,7 @@ impl Cluster {
                 answer => Ok(answer),
             };
         }
-        let Some(address) = self.catalogue().node(node).map(|node| node.peer.clone()) else {
-            return Err(QueryError::NoNode(node));
-        };
+        let address = self.catalogue().node(node).ok_or(QueryError::NoNode(node))?.peer.clone();
         if address.is_empty() {
             return Err(QueryError::NotListening(node));
         }
@@ -64,21 +66,13 @@ impl Cluster {
     }
 
     /// Asks every node at once, even idle compute nodes. Periodic work uses [`Self::query_active`].
-    pub async fn query_all(
-        &self,
-        question: PeerQuery,
-        within: Duration,
-    ) -> BTreeMap<NodeId, Result<PeerResponse, QueryError>> {
+    pub async fn query_all(&self, question: PeerQuery, within: Duration) -> Answers {
         let nodes = self.catalogue().nodes().map(|node| node.id).collect();
         self.query_each(nodes, question, within).await
     }
 
     /// Asks this node and each of [`Self::node_ids`] at once.
-    pub async fn query_active(
-        &self,
-        question: PeerQuery,
-        within: Duration,
-    ) -> BTreeMap<NodeId, Result<PeerResponse, QueryError>> {
+    pub async fn query_active(&self, question: PeerQuery, within: Duration) -> Answers {
         self.query_each(self.node_ids(), question, within).await
     }
 
@@ -87,7 +81,7 @@ impl Cluster {
         nodes: Vec<NodeId>,
         question: PeerQuery,
         within: Duration,
-    ) -> BTreeMap<NodeId, Result<PeerResponse, QueryError>> {
+    ) -> Answers {
         let others = nodes.into_iter().filter(|node| *node != self.me.id);
         let ask = |node| {
             let (cluster, question) = (self.clone(), question.clone());
@@ -101,27 +95,22 @@ impl Cluster {
     /// runs an earlier release, treats the shutdown as a failure. Returns when the remaining voters
     /// of each volume are close to their quorum, or after [`COVER_MAX`].
     pub async fn announce_stop(&self) {
-        let (began, mut nodes) = (tokio::time::Instant::now(), self.node_ids());
+        let mut retry = Retry::every(COVER_POLL_INTERVAL).within(COVER_MAX);
+        let mut nodes = self.node_ids();
         loop {
             let question = PeerQuery::Stopping { node: self.me.id };
             let mut answers = self.query_each(nodes, question, REPORT_MAX).await;
             answers.retain(|_, answer| matches!(answer, Ok(PeerResponse::StillNeeded)));
-            if answers.is_empty() || began.elapsed() >= COVER_MAX {
+            if answers.is_empty() || !retry.again().await {
                 return;
             }
             nodes = answers.into_keys().collect();
-            tokio::time::sleep(COVER_POLL_INTERVAL).await;
         }
     }
 
     /// A lower bound on how long another node has been silent, or `None` while it is alive.
     pub async fn silent_ms(&self, node: NodeId) -> Option<u64> {
-        self.shard
-            .first()
-            .run(move |shard| async move { shard.silent_ms(node) })
-            .await
-            .ok()
-            .flatten()
+        self.shard.first().run(move |shard| async move { shard.silent_ms(node) }).await.ok()?
     }
 
     /// Fetches a volume's usage on a node. Returns an empty report if the query fails.
@@ -157,20 +146,15 @@ impl Cluster {
     pub async fn replica_states(
         &self,
         stripe: StripeId,
-        replicas: Vec<holdfast_meta::ReplicaMember>,
-    ) -> Vec<holdfast_meta::ReplicaState> {
-        let ask = |copy: holdfast_meta::ReplicaMember| {
-            let cluster = self.clone();
-            async move {
-                let remains = cluster.surviving_state(copy.node, stripe, copy.replica).await;
-                Some(remains.ok()?.of_replica(copy.replica))
-            }
+        replicas: Vec<ReplicaMember>,
+    ) -> Vec<ReplicaState> {
+        let ask = |ReplicaMember { node, replica, .. }| async move {
+            Some(self.surviving_state(node, stripe, replica).await.ok()?.of_replica(replica))
         };
-        let asked: JoinSet<_> = replicas.into_iter().map(ask).collect();
-        asked.join_all().await.into_iter().flatten().collect()
+        join_all(replicas.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
-    /// Fetches a volume's scrub progress from a node. With `begin`, this also requests a scrub.
+    /// Fetches a stripe's scrub progress from a node. With `begin`, this also requests a scrub.
     pub async fn scrub_progress(
         &self,
         node: NodeId,

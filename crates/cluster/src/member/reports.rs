@@ -11,13 +11,13 @@ use holdfast_types::{NodeId, StripeId, VolumeId};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::{task::JoinSet, time::timeout};
 
-/// The most volumes that one query names. Their ids must fit the size limit of a query.
+/// The most stripes that one query names. Their ids must fit the size limit of a query.
 pub const SCOPE_VOLUMES_MAX: usize = 1024;
 /// The wait before a late node is asked for its urgent topics, and the timeout for those. Together
 /// they take no longer than the first query may.
 const URGENT_AFTER: Duration = REPORT_MAX.checked_div(2).unwrap();
 
-/// Which nodes are asked, and about which volumes. `None` stands for all of a node's volumes.
+/// Which nodes are asked, and about which stripes. `None` stands for all of a node's stripes.
 #[derive(Clone, Debug, Default)]
 pub struct Scope(BTreeMap<NodeId, Option<Vec<StripeId>>>);
 
@@ -34,9 +34,8 @@ impl Scope {
 
     /// Also asks the nodes that have a replica or the engine of `stripe` about it.
     pub fn with_stripe(mut self, catalogue: &Catalogue, stripe: StripeRef<'_>) -> Self {
-        for node in
-            stripe.set.all().map(|copy| copy.node).chain(catalogue.engine_node(stripe.volume))
-        {
+        let engine = catalogue.engine_node(stripe.volume);
+        for node in stripe.set.all().map(|copy| copy.node).chain(engine) {
             if let Some(stripes) = self.0.entry(node).or_insert(Some(Vec::new()))
                 && stripes.last() != Some(&stripe.id)
             {

@@ -1,18 +1,15 @@
 //! Finds out at a node's start whether its machine or one of its disks was restored from an image,
 //! and tells the cluster (ADR 0102). Engines also compare each log with its bound by themselves.
 
-use super::{Cluster, PROPOSE_MAX, REPORT_MAX};
+use super::{Cluster, PROPOSE_MAX, REPORT_MAX, plan};
 use crate::peer::PeerQuery;
 use futures_util::future::join_all;
 use holdfast_engine::runtime::{ShardGone, ShardStatus};
-use holdfast_meta::{Catalogue, Command, FeatureLevel, ProgressChange, ProposeError};
+use holdfast_meta::{Catalogue, ProposeError};
 use holdfast_types::{DiskId, Epoch, Lsn, ReplicaId, StripeId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use tokio::sync::OnceCell;
-
-/// The replicas in one command, which keeps it below the size limit.
-const REPLICAS_MAX: usize = 1024;
 
 /// The state of the check, which runs at the node's start and for each disk that opens later.
 #[derive(Default)]
@@ -67,7 +64,9 @@ impl Cluster {
         if is_whole_node {
             self.meta.note_rollback().await;
         }
-        self.restore_lost_commits().await?;
+        if let Some(own) = self.meta.lost_catalogue() {
+            self.propose_all(plan::lost_commits(&self.catalogue(), own, self.me.id)).await?;
+        }
         self.check_catalogue(&status, self.meta.has_left_fork()).await?;
         let mut found = rolled_back(&catalogue, &status, is_whole_node);
         found.extend(self.rollback.found_at_start.lock().iter());
@@ -112,11 +111,10 @@ impl Cluster {
         is_whole_node: bool,
     ) -> Result<(), ProposeError> {
         let _ = self.restore_promises(found).await;
-        if !found.is_empty() && self.catalogue().feature_level() >= FeatureLevel::V8 {
-            for batch in found.chunks(REPLICAS_MAX) {
-                let replicas = batch.iter().map(|it| (it.stripe, it.replica)).collect();
-                self.propose(Command::Progress(ProgressChange::RolledBack(replicas))).await?;
-            }
+        let replicas: Vec<_> = found.iter().map(|it| (it.stripe, it.replica)).collect();
+        let marks = plan::rollback_marks(self.catalogue().feature_level(), &replicas);
+        if !marks.is_empty() {
+            self.propose_all(marks).await?;
             // Engines that are starting elsewhere start again when their nodes see the marks.
             let nodes = self.node_ids().into_iter();
             join_all(nodes.map(|node| self.query(node, PeerQuery::CatchUp, REPORT_MAX))).await;

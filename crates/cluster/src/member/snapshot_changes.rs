@@ -28,9 +28,9 @@ impl Cluster {
         target: SnapshotId,
         from: SlotNo,
     ) -> Result<Page, SnapshotCallError> {
-        let ask = |id: StripeId| async move {
-            let (base, target) = (base.map(|it| it.on(id.place())), target.on(id.place()));
-            match self.ask_stripe(id, SnapshotRequest::Changes { base, target, from }).await? {
+        let ask = |stripe: StripeId| async move {
+            let (base, target) = (base.map(|it| it.on(stripe.place())), target.on(stripe.place()));
+            match self.ask_stripe(stripe, SnapshotRequest::Changes { base, target, from }).await? {
                 SnapshotReply::Changes { runs, next } => Ok((runs, next)),
                 _ => Err(QueryError::Unexpected.into()),
             }
@@ -47,22 +47,19 @@ impl Cluster {
         slots: Vec<SlotNo>,
     ) -> Result<Vec<BlockMask>, SnapshotCallError> {
         let mut masks = vec![0; slots.len()];
-        for id in volume.stripes() {
-            let stripe = id.place();
+        for stripe in volume.stripes() {
+            let place = stripe.place();
             let is_own = |at: &usize| {
-                StripePlace::at(slots[*at].get() * SLOT_BYTES as u64, stripe.count) == stripe
+                StripePlace::at(slots[*at].get() * SLOT_BYTES as u64, place.count) == place
             };
             let own: Vec<_> = (0..slots.len()).filter(is_own).collect();
             if own.is_empty() {
                 continue;
             }
             let slots = own.iter().map(|at| slots[*at]).collect();
-            let request = SnapshotRequest::ChangedBlocks {
-                base: base.on(stripe),
-                target: target.on(stripe),
-                slots,
-            };
-            match self.ask_stripe(id, request).await? {
+            let (base, target) = (base.on(place), target.on(place));
+            let request = SnapshotRequest::ChangedBlocks { base, target, slots };
+            match self.ask_stripe(stripe, request).await? {
                 SnapshotReply::ChangedBlocks(found) if found.len() == own.len() => {
                     own.into_iter().zip(found).for_each(|(at, mask)| masks[at] = mask)
                 }
@@ -77,10 +74,8 @@ impl Cluster {
 fn merge(pages: Vec<Page>) -> Page {
     let next = pages.iter().filter_map(|(_, next)| *next).min();
     let left = |first: SlotNo| next.map_or(u64::MAX, |next| next.get().saturating_sub(first.get()));
-    let runs = pages
-        .into_iter()
-        .flat_map(|(runs, _)| runs)
-        .map(|(first, count)| (first, count.min(left(first))));
+    let runs = pages.into_iter().flat_map(|(runs, _)| runs);
+    let runs = runs.map(|(first, count)| (first, count.min(left(first))));
     let mut runs: Vec<_> = runs.filter(|(_, count)| *count > 0).collect();
     runs.sort_unstable();
     runs.dedup_by(|(first, count), (start, length)| {

@@ -1,11 +1,11 @@
 //! Snapshot operations on the engines and replicas of any node, this one included.
 
-use super::{Cluster, Scope, hung::unless_stalled};
+use super::{Cluster, Scope, hung::unless_stalled, runner::Retry};
 use crate::peer::{PeerQuery, PeerResponse, QueryError, Room, SnapshotQuery, SnapshotResponse};
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use holdfast_engine::runtime::{SnapshotAction, SnapshotError, SnapshotPoint};
 use holdfast_meta::{ReplicaMember, StripeRef, Volume, VolumeName};
-use holdfast_types::{Backoff, DiskId, Epoch, NodeId, StripeId};
+use holdfast_types::{DiskId, Epoch, NodeId, StripeId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotReport, SnapshotRequest};
 use std::time::Duration;
 use tokio::{
@@ -45,7 +45,7 @@ pub enum SnapshotCallError {
 }
 
 impl Cluster {
-    /// Sends a query about a volume's snapshots to a node.
+    /// Sends a query about a stripe's snapshots to a node.
     pub(crate) async fn snapshot_query(
         &self,
         node: NodeId,
@@ -57,15 +57,14 @@ impl Cluster {
         // Apply the timeout here, because a local query has none and would hang on an engine
         // without a quorum.
         let timed_out = QueryError::TimedOut { within_ms: within.as_millis() };
-        match tokio::time::timeout(within, asked).await.map_err(|_| timed_out)?? {
-            PeerResponse::Snapshot(SnapshotResponse::NoSnapshot) => {
-                Err(SnapshotCallError::NoSnapshot)
-            }
-            PeerResponse::Snapshot(SnapshotResponse::Corrupt(block)) => {
-                Err(SnapshotCallError::Corrupt(block))
-            }
-            PeerResponse::Snapshot(response) => Ok(response),
-            _ => Err(QueryError::Unexpected.into()),
+        let answer = tokio::time::timeout(within, asked).await.map_err(|_| timed_out)??;
+        let PeerResponse::Snapshot(response) = answer else {
+            return Err(QueryError::Unexpected.into());
+        };
+        match response {
+            SnapshotResponse::NoSnapshot => Err(SnapshotCallError::NoSnapshot),
+            SnapshotResponse::Corrupt(block) => Err(SnapshotCallError::Corrupt(block)),
+            response => Ok(response),
         }
     }
 
@@ -175,21 +174,10 @@ impl Cluster {
             short = Vec::new();
             for ((stripe, chosen), answer) in answers {
                 let name = || stripe.volume.name.clone();
-                let Some((missing, full)) = answer.map_err(|it| (name(), Some(it)))? else {
-                    continue;
-                };
-                // A disk whose trash has given way is still freeing space, so the choice stays.
-                let disks: Vec<_> = chosen.unwrap_or_else(|| {
-                    self.disks_with_trash(full).into_iter().take(missing).collect()
-                });
-                // A deleted volume displaces nothing, least of all itself.
-                if stripe.volume.is_retained()
-                    || disks.len() < missing
-                    || began.elapsed() >= TRASH_WAIT_MAX
-                {
-                    return Err((name(), None));
+                if let Some(shortage) = answer.map_err(|it| (name(), Some(it)))? {
+                    let disks = self.plan_room(stripe.volume, shortage, chosen, began.elapsed());
+                    short.push((stripe, Some(disks.ok_or_else(|| (name(), None))?)));
                 }
-                short.push((stripe, Some(disks)));
             }
             if short.is_empty() {
                 return Ok(());
@@ -200,6 +188,22 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    /// Chooses `missing` of the `full` disks, on which the trash gives way. Returns `None` to give up.
+    fn plan_room(
+        &self,
+        volume: &Volume,
+        (missing, full): (usize, Vec<DiskId>),
+        chosen: Option<Vec<DiskId>>,
+        waited: Duration,
+    ) -> Option<Vec<DiskId>> {
+        // A disk whose trash has given way is still freeing space, so the choice stays.
+        let disks = chosen
+            .unwrap_or_else(|| self.disks_with_trash(full).into_iter().take(missing).collect());
+        // A deleted volume displaces nothing, least of all itself.
+        (!volume.is_retained() && disks.len() >= missing && waited < TRASH_WAIT_MAX)
+            .then_some(disks)
     }
 
     /// Unless a quorum has space, returns how many replicas it lacks, and the disks without space.
@@ -233,7 +237,7 @@ impl Cluster {
         ReplicaMember { node, replica, disk, .. }: ReplicaMember,
     ) -> Result<bool, SnapshotCallError> {
         let began = Instant::now();
-        let mut backoff = Backoff::new(SPACE_RETRY_FIRST, SPACE_RETRY_MAX);
+        let mut retry = Retry::backoff(SPACE_RETRY_FIRST, SPACE_RETRY_MAX);
         loop {
             let query = SnapshotQuery::HasRoom { replica };
             let answer = self.snapshot_query(node, stripe, query, LOOKUP_MAX).await;
@@ -247,7 +251,7 @@ impl Cluster {
                 Ok(SnapshotResponse::HasRoom(has_space)) => return Ok(has_space),
                 other => return other.and(Err(QueryError::Unexpected.into())),
             }
-            sleep(backoff.next_delay()).await;
+            retry.again().await;
         }
     }
 

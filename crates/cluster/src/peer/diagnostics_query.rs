@@ -1,9 +1,12 @@
 //! Queries for live figures and diagnoses. The encoding is positional, so a released type never
 //! changes.
 
-use super::{HealthHistory, RebuildReport, released::ReleasedVitals};
+use super::{DiskPace, HealthHistory, PathFault, RebuildReport, released::ReleasedVitals};
 use holdfast_engine::runtime::{IoTotals, VolumeCounters};
-use holdfast_types::{DiskId, DriveId, NodeId, ReplicaId, StripeId, VolumeId};
+use holdfast_meta::VolumeSummary;
+use holdfast_types::{
+    DiskId, DriveId, Epoch, Generation, NodeId, ReplicaId, StripeId, VolumeId, waits::OverdueWait,
+};
 use serde::{Deserialize, Serialize};
 
 /// A volume, a restricted node that does not reach its engine, and for how many milliseconds.
@@ -37,7 +40,7 @@ pub enum DiagnosticsQuery {
     /// Checks whether the node fails to apply the committed changes of the catalogue promptly.
     CatalogueLags,
     /// Announces the failing paths of an idle compute node, at feature level 8.
-    AnnouncePathFaults { from: NodeId, faults: Vec<super::PathFault> },
+    AnnouncePathFaults { from: NodeId, faults: Vec<PathFault> },
     /// Reads a stripe's replica set linearizably, for a node whose own catalogue lags.
     CurrentSet(StripeId),
     /// Probes the paths to these nodes now, and lists the nodes that do not answer.
@@ -61,19 +64,34 @@ pub enum DiagnosticsResponse {
         Box<ReleasedVitals>,
         Vec<(String, String)>,
         Vec<String>,
-        Vec<holdfast_types::waits::OverdueWait>,
-        Vec<(DriveId, super::DiskPace)>,
+        Vec<OverdueWait>,
+        Vec<(DriveId, DiskPace)>,
     ),
-    PathFaults(Vec<super::PathFault>),
-    /// The longest wait of each volume in milliseconds, and the restricted nodes that are cut off.
+    PathFaults(Vec<PathFault>),
+    /// The longest wait of each stripe in milliseconds, and the restricted nodes that are cut off.
     LongWaits(Vec<(StripeId, u64)>, Vec<CutOffUser>),
     CatalogueLags(bool),
     /// To a query that returns nothing.
     Done,
     /// Absent if the node lags too, or if the volume is gone.
-    CurrentSet(Option<super::CurrentSet>),
+    CurrentSet(Option<CurrentSet>),
     TestPaths(Vec<NodeId>),
     ShortOfMemory(Vec<DriveId>),
+}
+
+/// A stripe's epoch and voters, for a node that cannot read them from its own catalogue.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CurrentSet {
+    pub epoch: Epoch,
+    pub generation: Generation,
+    pub members: Vec<ReplicaId>,
+}
+
+impl CurrentSet {
+    pub fn of(stripe: &VolumeSummary) -> Self {
+        let members = stripe.set.members.iter().map(|member| member.replica).collect();
+        Self { epoch: stripe.epoch, generation: stripe.set.generation, members }
+    }
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.
@@ -223,7 +241,7 @@ pub struct Exceptions {
     pub suspect: Vec<ReplicaId>,
     /// The replicas that the node's engines do not stream to, with the name of their state.
     pub lagging: Vec<(ReplicaId, String)>,
-    /// The volumes that are attached to the node and have no serving engine, or whose clients have
+    /// The stripes that are attached to the node and have no serving engine, or whose clients have
     /// long waited at the node.
     pub not_serving: Vec<StripeId>,
 }

@@ -1,6 +1,10 @@
 //! Accepts and dispatches connections from other nodes.
 
-use super::{PeerPool, encoding, level_of, tunnel};
+use super::{
+    PeerPool, PeerQuery, PeerResponse, QueryError,
+    encoding::{self, PeerRequest},
+    level_of, tunnel,
+};
 use bytes::Bytes;
 use holdfast_engine::runtime::ShardHandle;
 use holdfast_io::net::{Address, Listener, Stream};
@@ -53,7 +57,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Passes a message to the metadata group, which checks the sender's level itself.
     fn meta(&self, supported: FeatureLevel, request: Bytes) -> BoxFuture<'_, Vec<u8>>;
     /// Answers a query from a member of this cluster.
-    fn ask(&self, question: super::PeerQuery) -> BoxFuture<'_, super::PeerResponse>;
+    fn ask(&self, question: PeerQuery) -> BoxFuture<'_, PeerResponse>;
     /// Answers a request for the cluster's keys from a peer that holds `key`.
     fn apply(
         &self,
@@ -143,11 +147,8 @@ impl PeerListener {
             Ok(InboundPeer::Applicant(key, applicant)) => {
                 let reply = self.handler.apply(key, applicant, from).await;
                 // An applicant that gets no reply retries.
-                let _ = tokio::time::timeout(
-                    greeting::GREETING_MAX,
-                    admission::send(&mut stream, &reply),
-                )
-                .await;
+                let sent = admission::send(&mut stream, &reply);
+                let _ = tokio::time::timeout(greeting::GREETING_MAX, sent).await;
                 return;
             }
             Err(error) => return tracing::debug!(peer, %error, "peer handshake failed"),
@@ -161,32 +162,27 @@ impl PeerListener {
         });
         if let Some(reason) = refusal {
             tracing::debug!(peer, from = %hello.from, reason, "refused a connection");
-            // The peer may disconnect without reading the reason.
-            let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
-            return;
+            return refuse(stream, reason).await;
         }
-        if hello.purpose == HelloPurpose::Meta {
-            return self.serve_requests(stream, hello, peer).await;
-        }
-        let relayed = match hello.purpose {
-            HelloPurpose::Volume { stripe: volume } => Some((volume, AttachmentNo::ZERO, 0)),
-            HelloPurpose::Reserved { stripe: volume, fence, attachment } => {
-                Some((volume, attachment, fence))
+        let node = hello.from;
+        let origin = |attachment, fence| RelayOrigin { node, attachment, fence };
+        match hello.purpose {
+            HelloPurpose::Meta => self.serve_requests(stream, hello, peer).await,
+            HelloPurpose::Volume { stripe } => {
+                self.handler.admit_relay(stream, origin(AttachmentNo::ZERO, 0), stripe).await;
             }
-            _ => None,
-        };
-        if let Some((volume, attachment, fence)) = relayed {
-            let from = RelayOrigin { node: hello.from, attachment, fence };
-            return self.handler.admit_relay(stream, from, volume).await;
-        }
-        if self.handler.hides_replicas() {
-            let reason =
-                "the node was rolled back, and is fetching the current metadata".to_owned();
-            let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
-            return;
-        }
-        if self.shard.accept(stream.detach(), hello).await.is_err() {
-            tracing::debug!(peer, "the shard stopped before a connection reached it");
+            HelloPurpose::Reserved { stripe, fence, attachment } => {
+                self.handler.admit_relay(stream, origin(attachment, fence), stripe).await;
+            }
+            _ if self.handler.hides_replicas() => {
+                let reason = "the node was rolled back, and is fetching the current metadata";
+                refuse(stream, reason.to_owned()).await;
+            }
+            _ => {
+                if self.shard.accept(stream.detach(), hello).await.is_err() {
+                    tracing::debug!(peer, "the shard stopped before a connection reached it");
+                }
+            }
         }
     }
 
@@ -209,16 +205,16 @@ impl PeerListener {
                 return;
             }
             let answer = match encoding::decode_request(request.into()) {
-                encoding::PeerRequest::Meta(request) => self.handler.meta(supported, request).await,
+                PeerRequest::Meta(request) => self.handler.meta(supported, request).await,
                 // Only members of the cluster may send queries.
-                encoding::PeerRequest::Query(question) if hello.cluster.is_some() => {
+                PeerRequest::Query(question) if hello.cluster.is_some() => {
                     encoding::encode_response(&self.handler.ask(question).await)
                 }
-                encoding::PeerRequest::Query(_) => {
+                PeerRequest::Query(_) => {
                     let reason = "the node must join the cluster first".to_owned();
-                    encoding::encode_response(&super::PeerResponse::Failed(reason))
+                    encoding::encode_response(&PeerResponse::Failed(reason))
                 }
-                encoding::PeerRequest::Echo { padding_bytes, is_late } => {
+                PeerRequest::Echo { padding_bytes, is_late } => {
                     if is_late {
                         self.links.paths.lock().record_late(hello.from);
                     }
@@ -226,7 +222,7 @@ impl PeerListener {
                     encoding::encode_echo_answer(path, padding_bytes)
                 }
                 // The receiver takes this node's membership and release for those of the sender.
-                encoding::PeerRequest::Forward { to, needs, request }
+                PeerRequest::Forward { to, needs, request }
                     if hello.cluster.is_some() && hello.version == PROTOCOL_VERSION =>
                 {
                     tokio::select! {
@@ -237,14 +233,14 @@ impl PeerListener {
                         _ = stream.read_u8() => return,
                     }
                 }
-                encoding::PeerRequest::Tunnel { to } if hello.cluster.is_some() => {
+                PeerRequest::Tunnel { to } if hello.cluster.is_some() => {
                     return tunnel::serve(&self.links, stream, to).await;
                 }
-                encoding::PeerRequest::Forward { .. } | encoding::PeerRequest::Tunnel { .. } => {
+                PeerRequest::Forward { .. } | PeerRequest::Tunnel { .. } => {
                     let reason = "a node forwards only for members that run its release";
-                    encoding::encode_forwarded(Err(super::QueryError::Failed(reason.to_owned())))
+                    encoding::encode_forwarded(Err(QueryError::Failed(reason.to_owned())))
                 }
-                encoding::PeerRequest::Malformed(error) => {
+                PeerRequest::Malformed(error) => {
                     return tracing::warn!(peer, from = %hello.from, error, "cannot decode a peer request");
                 }
             };
@@ -254,6 +250,11 @@ impl PeerListener {
             }
         }
     }
+}
+
+async fn refuse(mut stream: Stream, reason: String) {
+    // The peer may disconnect without reading the reason.
+    let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
 }
 
 /// Resolves when the node stops.

@@ -116,7 +116,7 @@ struct Failure {
 
 /// The paths from this node to its peers.
 #[derive(Debug, Default)]
-pub(super) struct PathTable {
+pub(crate) struct PathTable {
     me: NodeId,
     voters: Vec<NodeId>,
     paths: BTreeMap<NodeId, Path>,
@@ -291,11 +291,11 @@ impl PathTable {
         faults.collect()
     }
 
-    pub(super) fn record_announced(&mut self, from: NodeId, faults: Vec<PathFault>) {
+    pub(crate) fn record_announced(&mut self, from: NodeId, faults: Vec<PathFault>) {
         self.announced.insert(from, (self.round, faults));
     }
 
-    pub(super) fn announced(&self) -> Vec<(NodeId, Vec<PathFault>)> {
+    pub(crate) fn announced(&self) -> Vec<(NodeId, Vec<PathFault>)> {
         self.announced.iter().map(|(node, (_, faults))| (*node, faults.clone())).collect()
     }
 

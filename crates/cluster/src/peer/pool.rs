@@ -33,7 +33,7 @@ const ADDRESSES_MAX: usize = 2048;
 #[derive(Clone)]
 pub struct PeerPool {
     pub(super) identity: NodeIdentity,
-    pub(super) paths: Arc<Mutex<PathTable>>,
+    pub(crate) paths: Arc<Mutex<PathTable>>,
     pub(super) routes: Arc<Mutex<Routes>>,
     idle: IdleConnections,
     /// See [`Self::for_small_probes`].
@@ -56,14 +56,8 @@ struct IdleConnection {
 impl PeerPool {
     pub fn new(identity: NodeIdentity) -> Self {
         let paths = Arc::new(Mutex::new(PathTable::new(identity.node)));
-        Self {
-            identity,
-            paths,
-            routes: Arc::default(),
-            idle: Arc::default(),
-            reserved: Arc::default(),
-            segments: Segments::Full,
-        }
+        let (routes, idle, reserved) = Default::default();
+        Self { identity, paths, routes, idle, reserved, segments: Segments::Full }
     }
 
     /// A pool whose connections send only small packets, also in their TLS handshakes. A wrong MTU
@@ -75,16 +69,6 @@ impl PeerPool {
     /// The paths to running nodes that fail.
     pub(crate) fn path_faults(&self) -> Vec<PathFault> {
         self.paths.lock().faults()
-    }
-
-    /// Remembers the failing paths of an idle compute node for a few seconds.
-    pub(crate) fn record_announced_faults(&self, from: NodeId, faults: Vec<PathFault>) {
-        self.paths.lock().record_announced(from, faults);
-    }
-
-    /// The failing paths that idle compute nodes have recently announced.
-    pub(crate) fn announced_faults(&self) -> Vec<(NodeId, Vec<PathFault>)> {
-        self.paths.lock().announced()
     }
 
     /// Sends a query to `node` at `address`.
@@ -99,9 +83,8 @@ impl PeerPool {
         within: Duration,
     ) -> Result<PeerResponse, QueryError> {
         let request = encoding::encode_query(question);
-        match timeout(within, self.exchange(Some(node), address, question.minimum_level(), request))
-            .await
-        {
+        let exchange = self.exchange(Some(node), address, question.minimum_level(), request);
+        match timeout(within, exchange).await {
             Ok(answer) => encoding::decode_response(&answer?),
             Err(_) => Err(QueryError::TimedOut { within_ms: within.as_millis() }),
         }
@@ -214,22 +197,15 @@ impl PeerPool {
     /// pooled: Raft waits only one heartbeat, and a connection with TLS takes four round trips.
     async fn dial(&self, to: Option<NodeId>, address: &str) -> Result<IdleConnection, QueryError> {
         let cluster = self.identity.cluster();
-        let hello = Hello {
-            version: PROTOCOL_VERSION,
-            cluster,
-            from: self.identity.node,
-            to,
-            purpose: HelloPurpose::Meta,
-        };
+        let (from, purpose) = (self.identity.node, HelloPurpose::Meta);
+        let hello = Hello { version: PROTOCOL_VERSION, cluster, from, to, purpose };
         let (links, address, (sender, receiver)) =
             (self.clone(), address.to_owned(), oneshot::channel());
         tokio::spawn(async move {
             let dialled = links.identity.gate.negotiate(&address, &hello, links.segments).await;
-            let dialled = dialled.map(|(stream, node, version)| IdleConnection {
-                stream,
-                node,
-                level: level_of(version),
-                cluster,
+            let dialled = dialled.map(|(stream, node, version)| {
+                let level = level_of(version);
+                IdleConnection { stream, node, level, cluster }
             });
             if let Err(Ok(unused)) = sender.send(dialled.map_err(QueryError::from)) {
                 links.put_idle(&address, unused);

@@ -132,8 +132,7 @@ pub(super) async fn run_round(
     voters: Vec<NodeId>,
 ) {
     let probes = links.paths.lock().begin_round(peers, voters);
-    let running: Vec<_> = probes.into_iter().map(|probe| run_probe(links, probe)).collect();
-    join_all(running).await;
+    join_all(probes.into_iter().map(|probe| run_probe(links, probe))).await;
 }
 
 async fn run_probe(links: &PeerPool, probe: Probe) {

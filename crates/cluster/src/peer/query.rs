@@ -4,9 +4,10 @@
 //! may appear here. A new fact about a node needs no new query: it is a field of [`NodeState`].
 
 use super::{
-    AuditRecord, DiagnosticsQuery, DiagnosticsResponse, LocalEvent, NodeState, OrphanReplica,
-    RebuildReport, ReplicaReport, ScrubRecord, SlotChecksums, SnapshotQuery, SnapshotResponse,
-    StateRequest, SurvivingState, UsageReport, released::ReleasedReport,
+    AuditRecord, BackupQuery, DiagnosticsQuery, DiagnosticsResponse, LocalEvent, NodeState,
+    OrphanReplica, RebuildReport, ReplicaReport, Room, ScrubRecord, SlotChecksums, SnapshotQuery,
+    SnapshotResponse, SpaceQuery, SpaceResponse, StateRequest, SurvivingState, TransferReport,
+    UsageReport, ViewRead, released::ReleasedReport,
 };
 use holdfast_local::space::SpaceReport;
 use holdfast_meta::FeatureLevel;
@@ -14,8 +15,8 @@ use holdfast_types::{DiskId, DriveId, Lsn, NodeId, ReplicaId, SlotNo, StripeId, 
 use holdfast_wire::snapshot::SnapshotRequest;
 use serde::{Deserialize, Serialize};
 
-/// A query to a node. A replica is identified by both volume and replica id, so that a different
-/// replica of the volume cannot answer for it.
+/// A query to a node. A replica is identified by both stripe and replica id, so that a different
+/// replica of the stripe cannot answer for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerQuery {
     /// Reports the state of the node's disks, engines and replicas.
@@ -29,7 +30,7 @@ pub enum PeerQuery {
     Digest { stripe: StripeId, replica: ReplicaId, at: Lsn, from: SlotNo, count: u64 },
     /// Reports how clients use the volume.
     Usage { volume: VolumeId },
-    /// Reports the progress of the volume's scrub, and schedules one if `begin` is set.
+    /// Reports the progress of the stripe's scrub, and schedules one if `begin` is set.
     Scrub { stripe: StripeId, begin: bool },
     /// Lists the events at or after `since_ms` (Unix time).
     Events { since_ms: u64 },
@@ -57,16 +58,16 @@ pub enum PeerQuery {
     Clock,
     /// Removes an unused disk of the node.
     RemoveDisk { drive: DriveId },
-    /// Like [`Self::Report`], but lists only the engines and replicas of these volumes.
+    /// Like [`Self::Report`], but lists only the engines and replicas of these stripes.
     ReportOf { stripes: Vec<StripeId> },
-    /// Like [`Self::Space`], but lists only the replicas of these volumes.
+    /// Like [`Self::Space`], but lists only the replicas of these stripes.
     SpaceOf { stripes: Vec<StripeId> },
-    /// Queries the volume's engine or one of its replicas about snapshots.
+    /// Queries the stripe's engine or one of its replicas about snapshots.
     Snapshot { stripe: StripeId, query: SnapshotQuery },
     /// Reports the bytes that only snapshots hold on each of the node's disks.
     SnapshotSpace,
     /// Queries the node about its transfers, or about a backup target.
-    Backup(super::BackupQuery),
+    Backup(BackupQuery),
     /// Measures the node's load or health.
     Diagnostics(DiagnosticsQuery),
     /// Adds a disk to the node. The fields are those of the API's request.
@@ -77,11 +78,11 @@ pub enum PeerQuery {
         take_over: bool,
     },
     /// Measures the space that snapshots and clones share.
-    SharedSpace(super::SpaceQuery),
+    SharedSpace(SpaceQuery),
     /// Reports the node's iSCSI and NVMe listen addresses.
     Portals,
     /// Reads from a view whose engine is on the node.
-    ReadView { view: VolumeId, read: super::ViewRead },
+    ReadView { view: VolumeId, read: ViewRead },
     /// Makes the node apply the volume's latest reservations to its initiators.
     RefreshReservations { volume: VolumeId },
     /// Announces that `node` is shutting down, so that no engine waits for its replicas.
@@ -141,8 +142,7 @@ impl PeerQuery {
                 | DiagnosticsQuery::ShortOfMemory
                 | DiagnosticsQuery::CatalogueLags,
             ) => FeatureLevel::V8,
-            Self::State(_)
-            | Self::SharedSpace(super::SpaceQuery::MakeRoom(_, super::Room::Restore(_), _)) => {
+            Self::State(_) | Self::SharedSpace(SpaceQuery::MakeRoom(_, Room::Restore(_), _)) => {
                 FeatureLevel::V9
             }
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
@@ -153,7 +153,7 @@ impl PeerQuery {
             ) => FeatureLevel::V6,
             Self::Backup(_) | Self::Diagnostics(_) => FeatureLevel::V5,
             Self::Stopping { .. }
-            | Self::SharedSpace(super::SpaceQuery::MakeRoom(..) | super::SpaceQuery::Reserved(_)) => {
+            | Self::SharedSpace(SpaceQuery::MakeRoom(..) | SpaceQuery::Reserved(_)) => {
                 FeatureLevel::V8
             }
             Self::AddDisk { .. } | Self::SharedSpace(_) | Self::Portals => FeatureLevel::V6,
@@ -161,65 +161,52 @@ impl PeerQuery {
     }
 }
 
-/// The response to a query.
+/// The response to the [`PeerQuery`] of the same name, unless a variant names another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerResponse {
-    /// To [`PeerQuery::Report`].
     Report(Box<ReleasedReport>),
     /// To [`PeerQuery::Hold`]: the replica's log positions.
     Held(ReplicaReport),
     /// To a query that returns nothing.
     Done,
-    /// To [`PeerQuery::Digest`]: the slots that contain data, in address order.
+    /// The slots that contain data, in address order.
     Digest(Vec<SlotChecksums>),
     /// To [`PeerQuery::Digest`]: this block does not match its checksum.
     Corrupt(u64),
     /// The query failed with this error.
     Failed(String),
-    /// To [`PeerQuery::Usage`].
     Usage(UsageReport),
-    /// To [`PeerQuery::Scrub`].
     Scrub(ScrubRecord),
-    /// To [`PeerQuery::Events`].
     Events(Vec<LocalEvent>),
-    /// To [`PeerQuery::RebuildProgress`].
     RebuildProgress(Option<RebuildReport>),
-    /// To [`PeerQuery::SurvivingState`].
     SurvivingState(SurvivingState),
-    /// To [`PeerQuery::MetadataFault`].
     MetadataFault(Option<String>),
-    /// To [`PeerQuery::Portal`]: `HOST:PORT`, or empty if iSCSI is disabled.
+    /// `HOST:PORT`, or empty if iSCSI is disabled.
     Portal(String),
-    /// To [`PeerQuery::Space`].
     Space(Vec<SpaceReport>),
-    /// To [`PeerQuery::Orphans`].
     Orphans(Vec<OrphanReplica>),
-    /// To [`PeerQuery::Exposure`].
     Exposure(Vec<String>),
-    /// To [`PeerQuery::Audit`].
     Audit(Vec<AuditRecord>),
-    /// To [`PeerQuery::Clock`]: seconds since 1970.
+    /// Seconds since 1970.
     Clock(u64),
-    /// To [`PeerQuery::Snapshot`].
     Snapshot(SnapshotResponse),
-    /// To [`PeerQuery::SnapshotSpace`].
     SnapshotSpace(Vec<(DiskId, u64)>),
     /// To [`PeerQuery::Backup`].
-    Transfers(Vec<super::TransferReport>),
-    /// To [`PeerQuery::Diagnostics`].
+    Transfers(Vec<TransferReport>),
     Diagnostics(DiagnosticsResponse),
     /// To [`PeerQuery::AddDisk`].
     DiskAdded(DriveId),
-    /// To [`PeerQuery::SharedSpace`].
-    SharedSpace(super::SpaceResponse),
-    /// To [`PeerQuery::Portals`]. Each address is `HOST:PORT`, or empty.
-    Portals { iscsi: String, nvme: String },
+    SharedSpace(SpaceResponse),
+    /// Each address is `HOST:PORT`, or empty.
+    Portals {
+        iscsi: String,
+        nvme: String,
+    },
     /// To [`PeerQuery::ReadView`].
     Ranges(Vec<std::ops::Range<u64>>),
     /// To [`PeerQuery::ReadView`].
     Data(#[serde(with = "serde_bytes")] Vec<u8>),
     /// To [`PeerQuery::Stopping`]: a voter that must take the place of the node still trails.
     StillNeeded,
-    /// To [`PeerQuery::State`].
     State(#[serde(with = "super::state::with_lists")] Box<NodeState>),
 }

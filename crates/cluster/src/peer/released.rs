@@ -166,9 +166,7 @@ pub fn translate(query: &PeerQuery) -> Option<(StateRequest, Reply)> {
         _ => return None,
     };
     let stripes = match query {
-        PeerQuery::ReportOf { stripes: volumes } | PeerQuery::SpaceOf { stripes: volumes } => {
-            Some(volumes.clone())
-        }
+        PeerQuery::ReportOf { stripes } | PeerQuery::SpaceOf { stripes } => Some(stripes.clone()),
         _ => None,
     };
     Some((StateRequest { topics: [topic].into(), stripes }, reply))
@@ -210,15 +208,13 @@ impl From<ReleasedVitals> for Vitals {
 
 impl From<Vitals> for ReleasedVitals {
     fn from(it: Vitals) -> Self {
-        let Vitals {
-            reachable,
-            unreachable,
-            seeds,
-            connection_limit,
-            busy_disks,
-            rebuild_marks,
-            ..
-        } = it;
-        Self { reachable, unreachable, seeds, connection_limit, busy_disks, rebuild_marks }
+        Self {
+            reachable: it.reachable,
+            unreachable: it.unreachable,
+            seeds: it.seeds,
+            connection_limit: it.connection_limit,
+            busy_disks: it.busy_disks,
+            rebuild_marks: it.rebuild_marks,
+        }
     }
 }

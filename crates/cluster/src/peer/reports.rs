@@ -52,7 +52,7 @@ pub struct NodeReport {
     pub engines: Vec<EngineReport>,
     #[serde(skip)]
     pub replicas: Vec<ReplicaReport>,
-    /// Volumes attached here that are not served, and why.
+    /// Stripes attached here that are not served, and why.
     pub waiting: Vec<(StripeId, Obstacle)>,
 }
 
@@ -62,7 +62,7 @@ impl NodeReport {
         self.waiting.iter().find(|(id, _)| *id == stripe).map(|(_, obstacle)| obstacle)
     }
 
-    /// The engine of a volume, if there is one.
+    /// The engine of a stripe, if there is one.
     pub fn engine(&self, stripe: StripeId) -> Option<&EngineReport> {
         let at = self.engines.binary_search_by_key(&stripe, |engine| engine.stripe).ok()?;
         self.engines.get(at)

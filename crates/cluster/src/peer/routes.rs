@@ -4,7 +4,7 @@
 //! A slow or stopped peer delays all routes alike, and the current one stays.
 
 use super::{PeerPool, QueryError, prober::passes, tunnel};
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, future::ready, stream::FuturesUnordered};
 use holdfast_io::net::DetachedStream;
 use holdfast_types::NodeId;
 use holdfast_wire::peer::HelloPurpose;
@@ -78,22 +78,15 @@ impl PeerPool {
     /// requests take one now. A node that is known to be down is refused by the forwarders at once.
     pub(crate) async fn find_detour(&self, to: NodeId) -> bool {
         let forwarders = self.paths.lock().forwarders(to);
-        let mut running = FuturesUnordered::new();
+        let running = FuturesUnordered::new();
         for via in forwarders.into_iter().take(RIVALS_MAX) {
             running.push(async move { challenges(self, to, Some(via)).await.then_some(via) });
         }
-        let first = async move {
-            while let Some(winner) = running.next().await {
-                if winner.is_some() {
-                    return winner;
-                }
-            }
-            None
-        };
+        let mut winners = running.filter_map(ready);
         let winner: Option<NodeId> = tokio::select! {
             biased;
             true = defends(self, to, None) => None,
-            winner = timeout(CHALLENGE_MAX, first) => winner.ok().flatten(),
+            winner = timeout(CHALLENGE_MAX, winners.next()) => winner.ok().flatten(),
         };
         let Some(via) = winner else { return false };
         self.paths.lock().adopt_detour(to, via);
@@ -133,7 +126,7 @@ async fn race(links: &PeerPool, to: NodeId, favourite: Option<NodeId>) -> Option
     rivals.retain(|via| *via != favourite);
     rivals.truncate(RIVALS_MAX);
     rivals.push(favourite);
-    let mut running = FuturesUnordered::new();
+    let running = FuturesUnordered::new();
     for via in rivals {
         running.push(async move {
             let wins = match via == favourite {
@@ -143,11 +136,7 @@ async fn race(links: &PeerPool, to: NodeId, favourite: Option<NodeId>) -> Option
             wins.then_some(via)
         });
     }
-    loop {
-        if let Some(winner) = running.next().await? {
-            return Some(winner);
-        }
-    }
+    running.filter_map(ready).next().await
 }
 
 /// A probe that fails at once is repeated, because the peer may just be starting.

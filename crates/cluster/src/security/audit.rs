@@ -10,7 +10,10 @@ use holdfast_io::{
     crashsafe,
     waits::{Dependency, Wait},
 };
-use holdfast_local::clock::{format_time, merge_logs, now};
+use holdfast_local::{
+    clock::{format_time, merge_logs, now_ms, now_s},
+    data_dir::if_found,
+};
 use holdfast_trust::redact;
 use parking_lot::Mutex;
 use std::{
@@ -75,19 +78,10 @@ impl AuditLog {
     }
 
     fn entry(&self, AuditEvent { who, from, what }: AuditEvent, outcome: &str) -> AuditEntry {
-        let (at_ms, number) =
-            (now().as_millis() as u64, self.count.fetch_add(1, Ordering::Relaxed));
+        let (at_ms, number) = (now_ms(), self.count.fetch_add(1, Ordering::Relaxed));
         let (at, node) = (format_time(at_ms), self.node.clone());
-        AuditEntry {
-            at,
-            at_ms,
-            node,
-            number,
-            who,
-            from,
-            what: sanitize(&what),
-            outcome: sanitize(outcome),
-        }
+        let (what, outcome) = (sanitize(&what), sanitize(outcome));
+        AuditEntry { at, at_ms, node, number, who, from, what, outcome }
     }
 
     fn persist(&self, kind: &'static str, entry: AuditEntry) -> oneshot::Receiver<()> {
@@ -108,7 +102,7 @@ impl AuditLog {
 
     /// Records a failed authentication or authorization.
     pub fn refused(&self, event: AuditEvent, why: &str) {
-        let minute = now().as_secs() / 60;
+        let minute = now_s() / 60;
         let mut refusals = self.refusals.lock();
         *refusals = (minute, if refusals.0 == minute { refusals.1.saturating_add(1) } else { 1 });
         let more = match refusals.1 {
@@ -141,25 +135,18 @@ impl AuditLog {
     /// 0.
     pub async fn since(&self, at_ms: u64) -> io::Result<Vec<AuditEntry>> {
         let dir = self.dir.clone();
-        let all = move || {
-            [CHANGES, OPENS, REFUSALS]
-                .into_iter()
-                .map(|kind| read(&dir, kind, at_ms))
-                .collect::<io::Result<Vec<_>>>()
-        };
+        let logs = [CHANGES, OPENS, REFUSALS].into_iter().map(move |kind| read(&dir, kind, at_ms));
+        let all = move || logs.collect::<io::Result<Vec<_>>>();
         // A node's query to itself has no timeout of its own.
         let logs = timeout(AUDIT_MAX, spawn_blocking(all)).await??;
-        Ok(merge_logs(logs?, now().as_secs(), |entry| entry.at_ms))
+        Ok(merge_logs(logs?, now_s(), |entry| entry.at_ms))
     }
 }
 
 /// Redacts tokens, truncates the text and replaces control characters.
 fn sanitize(text: &str) -> String {
-    redact(text)
-        .chars()
-        .take(TEXT_CHARS_MAX)
-        .map(|c| if c.is_control() { ' ' } else { c })
-        .collect()
+    let printable = |c: char| if c.is_control() { ' ' } else { c };
+    redact(text).chars().take(TEXT_CHARS_MAX).map(printable).collect()
 }
 
 /// The path of a rotated file. Age 0 is the file that is being written.
@@ -250,10 +237,7 @@ fn append(dir: &Path, kind: &str, lines: &str) -> io::Result<()> {
 fn read(dir: &Path, kind: &str, since_ms: u64) -> io::Result<Vec<AuditEntry>> {
     let (mut found, mut lines_back) = (BTreeMap::new(), 0_u64);
     'files: for age in 0..FILES_MAX {
-        let text = match fs::read(file(dir, kind, age)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            text => text?,
-        };
+        let Some(text) = if_found(fs::read(file(dir, kind, age)))? else { continue };
         // Reading backwards finds a change's outcome before its `begun` entry, which then only
         // gives the position.
         let entries = text.rsplit(|byte| *byte == b'\n').flat_map(serde_json::from_slice);

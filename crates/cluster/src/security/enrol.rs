@@ -4,14 +4,17 @@
 
 use super::{BARRIER_MAX, Security, SecurityError, TokenRejection, catch_up, follow};
 use crate::{
-    member::runner::{Controller, Next, Retry, Schedule},
+    member::{
+        REPORT_MAX, SILENT_MS,
+        runner::{Controller, Next, Retry, Schedule},
+    },
     peer::{PeerQuery, QueryError},
 };
 use holdfast_api::AuditEvent;
 use holdfast_io::text;
 use holdfast_link::gate::admission::{AdmissionReply, Applicant};
-use holdfast_local::{NodeError, SecurityConfig};
-use holdfast_meta::{Command, ComputeChange, NodeSpec, ProposeError, SecurityChange};
+use holdfast_local::{NodeError, SecurityConfig, UnreadableToken};
+use holdfast_meta::{Catalogue, Command, ComputeChange, NodeSpec, ProposeError, SecurityChange};
 use holdfast_trust::{Fingerprint, KeyStore, Right, Token};
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
@@ -28,7 +31,7 @@ const CAUSES_MAX: usize = 64;
 /// Enrols this node's key in the token's cluster, and returns when it is in the trust store.
 pub async fn join(
     security: &Security,
-    token: &Result<Token, holdfast_local::UnreadableToken>,
+    token: &Result<Token, UnreadableToken>,
     seeds: &[String],
 ) -> Result<(), NodeError> {
     let me = &security.cluster.me;
@@ -37,10 +40,9 @@ pub async fn join(
     }
     let token = token.clone().map_err(|error| NodeError::Security(error.0))?;
     if addresses(security, seeds).is_empty() {
-        return Err(NodeError::Security(
-            "a join token needs the address of a node of the cluster; specify one with --seed"
-                .to_owned(),
-        ));
+        let cause =
+            "a join token needs the address of a node of the cluster; specify one with --seed";
+        return Err(NodeError::Security(cause.to_owned()));
     }
     // The key must be durable before the cluster trusts it.
     security.change(|key_store| key_store.replace_conflicting_key(me.id)).await?;
@@ -52,15 +54,13 @@ pub async fn join(
         for seed in addresses(security, seeds) {
             let cause = match security.gate.apply(&seed, Some(applicant.clone())).await {
                 Ok(AdmissionReply::No(cause)) => {
-                    return Err(NodeError::Security(format!(
-                        "{seed} does not let this node join: {cause}"
-                    )));
+                    let message = format!("{seed} does not let this node join: {cause}");
+                    return Err(NodeError::Security(message));
                 }
-                Ok(reply) => store_keys(security, reply)
-                    .await
-                    .err()
-                    .map(|it| it.to_string())
-                    .unwrap_or_default(),
+                Ok(reply) => {
+                    let stored = store_keys(security, reply).await;
+                    stored.err().map(|it| it.to_string()).unwrap_or_default()
+                }
                 Err(error) => error.to_string(),
             };
             if security.gate.key_store().is_enrolled(me.id) {
@@ -79,14 +79,8 @@ pub async fn join(
 fn applicant(security: &Security, token: Token) -> Applicant {
     let (me, meta) = (&security.cluster.me, &security.cluster.meta);
     let (name, address) = (me.name.clone(), me.peer.clone());
-    Applicant {
-        token,
-        cluster: meta.cluster(),
-        node: me.id,
-        name,
-        address,
-        is_compute: meta.is_compute(),
-    }
+    let (cluster, is_compute) = (meta.cluster(), meta.is_compute());
+    Applicant { token, cluster, node: me.id, name, address, is_compute }
 }
 
 /// Enrols a compute node again whenever the cluster has forgotten it.
@@ -136,10 +130,8 @@ async fn apply_again(
     address: &str,
 ) -> Result<(), SecurityError> {
     // The file may have been given a newer token since the node started.
-    let text = config
-        .join_token_file
-        .as_ref()
-        .and_then(|file| text::read(file, text::SMALL_BYTES_MAX).ok());
+    let file = config.join_token_file.as_ref();
+    let text = file.and_then(|file| text::read(file, text::SMALL_BYTES_MAX).ok());
     let token = text.and_then(|it| it.parse().ok()).or_else(|| config.join_token.clone()?.ok());
     let missing = || SecurityError::Withheld("--join-token-file has no token".to_owned());
     let applicant = applicant(security, token.ok_or_else(missing)?);
@@ -230,14 +222,14 @@ pub async fn answer(
     }
 }
 
-async fn admit(
+/// Checks an application without asking another node, and audits a final refusal. Returns the audit
+/// event for the enrolment.
+fn check_applicant(
     security: &Security,
-    key: Fingerprint,
-    applicant: Applicant,
-    from: SocketAddr,
-) -> Result<(), AdmissionReply> {
-    let Applicant { token, cluster, node, name, address, is_compute } = applicant;
-    let catalogue = security.cluster.catalogue();
+    catalogue: &Catalogue,
+    (key, from): (Fingerprint, SocketAddr),
+    Applicant { token, cluster, node, name, address, .. }: Applicant,
+) -> Result<AuditEvent, AdmissionReply> {
     let what = format!("join as node {name} ({node}) at {address}");
     let event =
         |who: &str| AuditEvent { who: who.to_owned(), from: from.to_string(), what: what.clone() };
@@ -248,7 +240,7 @@ async fn admit(
     if catalogue.trust_store().version() < security.gate.key_store().trust_store().version() {
         return Err(AdmissionReply::Later("this node has not read the catalogue yet".to_owned()));
     }
-    let (who, grant) = match security.authenticate_token(&catalogue, Ok(token), from.ip()) {
+    let (who, grant) = match security.authenticate_token(catalogue, Ok(token), from.ip()) {
         Ok((name, grant)) => (format!("token {name}"), grant),
         Err(limited @ TokenRejection::RateLimited) => {
             return Err(AdmissionReply::Later(limited.to_string()));
@@ -256,34 +248,40 @@ async fn admit(
         Err(bad) => return no("anybody", bad.to_string()),
     };
     if grant.right != Right::Join {
-        return no(
-            &who,
-            format!(
-                "{who} does not have the role join; create a join token with `holdfast token create`"
-            ),
-        );
+        let remedy = "create a join token with `holdfast token create`";
+        return no(&who, format!("{who} does not have the role join; {remedy}"));
     }
     if let Some(other) = cluster.filter(|_| cluster != catalogue.cluster()) {
-        return no(
-            &who,
-            format!(
-                "the node is a member of another cluster, {other}; start it with a new data \
-                 directory to join this one"
-            ),
-        );
+        let remedy = "start it with a new data directory to join this one";
+        return no(&who, format!("the node is a member of another cluster, {other}; {remedy}"));
     }
-    let changing = || security.cluster.catalogue().trust_store().next_authority().is_some();
-    if changing() && !catalogue.trust_store().lists(node, key) {
+    if is_rotating(security) && !catalogue.trust_store().lists(node, key) {
         return Err(AdmissionReply::Later("the cluster's keys are being rotated".to_owned()));
     }
+    Ok(event(&who))
+}
+
+fn is_rotating(security: &Security) -> bool {
+    security.cluster.catalogue().trust_store().next_authority().is_some()
+}
+
+async fn admit(
+    security: &Security,
+    key: Fingerprint,
+    applicant: Applicant,
+    from: SocketAddr,
+) -> Result<(), AdmissionReply> {
+    let catalogue = security.cluster.catalogue();
+    let event = check_applicant(security, &catalogue, (key, from), applicant.clone())?;
+    let Applicant { node, name, address, is_compute, .. } = applicant;
     // The applicant would take over the attachments of a restricted node with its name.
     if let Some(old) = catalogue.node_by_name(&name).filter(|it| it.is_restricted()) {
-        let presence = security.cluster.meta.presence(crate::member::REPORT_MAX).await;
-        if presence.get(&old.id).is_none_or(|it| it.silent_ms < crate::member::SILENT_MS) {
+        let presence = security.cluster.meta.presence(REPORT_MAX).await;
+        if presence.get(&old.id).is_none_or(|it| it.silent_ms < SILENT_MS) {
             return Err(AdmissionReply::Later(format!("the restricted node {name} is running")));
         }
     }
-    let mut entry = security.audit.begun(event(&who)).await;
+    let mut entry = security.audit.begun(event).await;
     // The node supplies these fields when it registers.
     let (zone, api, nbd) = Default::default();
     let spec = NodeSpec { id: node, name, zone, peer: address, api, nbd };
@@ -298,7 +296,7 @@ async fn admit(
     security.audit.ended(entry).await;
     match enrolled {
         Ok(_) => follow(security).await.map_err(|error| AdmissionReply::Later(error.to_string())),
-        Err(ProposeError::Rejected(cause)) if !changing() => {
+        Err(ProposeError::Rejected(cause)) if !is_rotating(security) => {
             Err(AdmissionReply::No(cause.to_string()))
         }
         Err(error) => Err(AdmissionReply::Later(error.to_string())),

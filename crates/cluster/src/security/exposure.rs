@@ -53,24 +53,14 @@ impl Exposure {
         const DATA: &str = "read and write every volume";
         const SECURE: &str = "run `holdfast cluster secure`";
         let nbd_remedy = if secure { "this is allowed by --nbd-plain" } else { SECURE };
+        let api_lack = "the management API has no authentication";
+        let peer_lack = "connections between nodes have no authentication and no encryption";
         let all = [
             (&self.nbd, self.nbd_plain, "NBD has no authentication", DATA, nbd_remedy),
             (&self.iscsi, false, "iSCSI has no authentication", DATA, "give --iscsi-secrets"),
             (&self.nvme, false, "NVMe has no authentication", DATA, "give --nvme-hosts"),
-            (
-                &self.api,
-                false,
-                "the management API has no authentication",
-                "delete every volume",
-                SECURE,
-            ),
-            (
-                &self.peer,
-                false,
-                "connections between nodes have no authentication and no encryption",
-                DATA,
-                SECURE,
-            ),
+            (&self.api, false, api_lack, "delete every volume", SECURE),
+            (&self.peer, false, peer_lack, DATA, SECURE),
         ];
         let exposed = all.into_iter().filter_map(|(address, always, lack, harm, remedy)| {
             let address = address.as_ref().filter(|_| always || !secure)?;

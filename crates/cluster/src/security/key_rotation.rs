@@ -14,9 +14,8 @@ use tokio::time::sleep;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(750);
 
 async fn propose(security: &Security, change: TrustStoreChange) -> Result<(), SecurityError> {
-    let proposed =
-        security.cluster.propose(Command::Security(SecurityChange::TrustStore(change))).await;
-    Ok(proposed.map(drop)?)
+    security.cluster.propose(Command::Security(SecurityChange::TrustStore(change))).await?;
+    Ok(())
 }
 
 /// Starts a key rotation unless one is in progress, and waits until this node uses a generation
@@ -31,11 +30,8 @@ pub async fn renew(security: &Security, from: u64) -> Result<(), SecurityError> 
         propose(security, change).await?;
     }
     let mut catalogues = security.cluster.meta.catalogue();
-    let done = catalogues
-        .wait_for(|catalogue| catalogue.trust_store().generation() > from)
-        .await
-        .map(drop);
-    done.map_err(|_| SecurityError::ShuttingDown)?;
+    let renewed = catalogues.wait_for(|catalogue| catalogue.trust_store().generation() > from);
+    renewed.await.map(drop).map_err(|_| SecurityError::ShuttingDown)?;
     follow(security).await
 }
 
@@ -44,18 +40,21 @@ pub async fn revoke_node_key(security: &Security, node: NodeId) -> Result<(), Se
     propose(security, TrustStoreChange::RemoveNode(node)).await
 }
 
+/// The removed nodes that still have a key. A compute node leaves them to the storage nodes, which are
+/// far fewer.
+fn keys_to_revoke(cluster: &Cluster) -> Vec<NodeId> {
+    let (catalogue, group) = (cluster.catalogue(), cluster.meta.status());
+    // A node keeps its key until it has left the group, which may need its vote to remove it.
+    let has_left = |node: &NodeId| !group.changing && !group.addresses.contains_key(node);
+    let nodes = catalogue.trust_store().nodes().into_iter().filter(|_| !cluster.meta.is_compute());
+    nodes.filter(|node| catalogue.was_removed(*node) && has_left(node)).collect()
+}
+
 /// Revokes the keys of removed nodes, and performs this node's next rotation step if one is due.
 pub(super) async fn advance_rotation(security: &Security) -> Result<(), SecurityError> {
     let me = security.cluster.me.id;
-    let (catalogue, group) = (security.cluster.catalogue(), security.cluster.meta.status());
-    // A compute node leaves this to the storage nodes, which are far fewer.
-    for node in
-        catalogue.trust_store().nodes().into_iter().filter(|_| !security.cluster.meta.is_compute())
-    {
-        // A node keeps its key until it has left the group, which may need its vote to remove it.
-        if catalogue.was_removed(node) && !group.changing && !group.addresses.contains_key(&node) {
-            revoke_node_key(security, node).await?;
-        }
+    for node in keys_to_revoke(&security.cluster) {
+        revoke_node_key(security, node).await?;
     }
     follow(security).await?;
     let key_store = security.gate.key_store();
@@ -87,10 +86,7 @@ pub(super) async fn advance_rotation(security: &Security) -> Result<(), Security
 /// The names of the nodes that have yet to take a step of the key rotation.
 pub fn waits_for(cluster: &Cluster) -> Vec<String> {
     let catalogue = cluster.catalogue();
-    let due = catalogue
-        .trust_store()
-        .nodes()
-        .into_iter()
-        .filter(|node| catalogue.trust_store().due(*node).is_some());
+    let trust_store = catalogue.trust_store();
+    let due = trust_store.nodes().into_iter().filter(|node| trust_store.due(*node).is_some());
     due.map(|node| name_of(cluster, node)).collect()
 }

@@ -95,9 +95,8 @@ async fn can_unwrap(
     wrapped: &str,
 ) -> Result<(), KeyUnavailable> {
     let volume = key_id(cluster, volume);
-    let asked = cluster
-        .query(node, PeerQuery::CanUnwrapKey { volume, wrapped: wrapped.to_owned() }, QUERY_TIMEOUT)
-        .await;
+    let question = PeerQuery::CanUnwrapKey { volume, wrapped: wrapped.to_owned() };
+    let asked = cluster.query(node, question, QUERY_TIMEOUT).await;
     asked.map(drop).map_err(|cause| KeyUnavailable { node: name_of(cluster, node), cause })
 }
 
@@ -109,18 +108,19 @@ pub async fn can_serve(
     volume: VolumeId,
 ) -> Result<(), KeyUnavailable> {
     let catalogue = cluster.catalogue();
-    if let Some(record) = catalogue.volume(volume)
-        && record.attached.is_some_and(|it| it.node != node)
-        && let Some(inflow) = record.inflow()
-        && let Ok(target) = catalogue.backup_target(&inflow.target)
-        && let TargetKey::Wrapped(wrapped) = &target.key
-    {
+    if let Some(wrapped) = target_key_for_move(&catalogue, volume, node) {
         can_unwrap(cluster, node, KEY_OWNER, wrapped).await?;
     }
-    match catalogue.wrapped_key(volume) {
-        Some(wrapped) => can_unwrap(cluster, node, volume, wrapped).await,
-        None => Ok(()),
-    }
+    let Some(wrapped) = catalogue.wrapped_key(volume) else { return Ok(()) };
+    can_unwrap(cluster, node, volume, wrapped).await
+}
+
+/// The wrapped key of the backup target that the volume's restore needs if it moves `to` that node.
+fn target_key_for_move(catalogue: &Catalogue, volume: VolumeId, to: NodeId) -> Option<&str> {
+    let volume =
+        catalogue.volume(volume).filter(|it| it.attached.is_some_and(|at| at.node != to))?;
+    let target = catalogue.backup_target(&volume.inflow()?.target).ok()?;
+    if let TargetKey::Wrapped(wrapped) = &target.key { Some(wrapped) } else { None }
 }
 
 /// Whether [`can_serve`] may have a key to check.

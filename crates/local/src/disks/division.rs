@@ -17,11 +17,8 @@ const PART_BYTES_MIN: u64 = 128 << 20;
 pub fn parts_of_new(config: &DiskConfig, store: &StoreConfig, level: FeatureLevel) -> u8 {
     let is_divided_by_hand = whole_of(&config.path) != config.path;
     let bytes = DiskSize::of(config).map_or(0, |it| it.capacity_bytes.min(it.free_bytes));
-    if is_divided_by_hand || level < FeatureLevel::V7 {
-        1
-    } else {
-        choose(store.disk_shards, bytes)
-    }
+    let stays_whole = is_divided_by_hand || level < FeatureLevel::V7;
+    if stays_whole { 1 } else { choose(store.disk_shards, bytes) }
 }
 
 /// The number of parts that a format of `candidate` would make at the newest level. It is 1 for a disk

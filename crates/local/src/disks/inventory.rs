@@ -58,13 +58,9 @@ impl DiskInventory {
 
     /// Sets or clears the reason why the cluster rejected a disk, and returns whether it changed.
     pub fn set_unregistered(&self, drive: DriveId, why: Option<String>) -> bool {
-        match self.disks.lock().get_mut(&drive) {
-            Some(held) if held.unregistered != why => {
-                held.unregistered = why;
-                true
-            }
-            _ => false,
-        }
+        let mut disks = self.disks.lock();
+        let changed = disks.get_mut(&drive).filter(|held| held.unregistered != why);
+        changed.map(|held| held.unregistered = why).is_some()
     }
 
     /// Why the cluster rejected a disk, if it did.
@@ -74,9 +70,7 @@ impl DiskInventory {
 
     /// Marks or unmarks a disk as being removed.
     pub fn set_leaving(&self, drive: DriveId, leaving: bool) {
-        if let Some(held) = self.disks.lock().get_mut(&drive) {
-            held.leaving = leaving;
-        }
+        self.disks.lock().entry(drive).and_modify(|held| held.leaving = leaving);
     }
 
     /// Whether a disk is being removed or is already closed. A caller with a slightly stale status
@@ -115,11 +109,8 @@ impl DiskInventory {
     }
 
     pub fn open_disks(&self) -> Vec<(DriveId, DiskConfig)> {
-        self.disks
-            .lock()
-            .iter()
-            .map(|(drive, held)| (*drive, held.drive.disk.config.clone()))
-            .collect()
+        let disks = self.disks.lock();
+        disks.iter().map(|(drive, held)| (*drive, held.drive.disk.config.clone())).collect()
     }
 
     /// The disks that could not be opened at the start and have not come back.
@@ -142,12 +133,8 @@ impl DiskInventory {
     pub fn failure(&self, drive: DriveId) -> Option<String> {
         let of_another_part = || {
             let path = self.disks.lock().get(&drive)?.drive.disk.config.path.clone();
-            self.unopened.lock().iter().find(|it| it.config.path == path).map(|it| {
-                format!(
-                    "{}; keep the disk until the replicas on its other parts have moved",
-                    it.cause
-                )
-            })
+            let cause = self.unopened().into_iter().find(|it| it.config.path == path)?.cause;
+            Some(format!("{cause}; keep the disk until the replicas on its other parts have moved"))
         };
         self.fault(drive).or_else(|| self.unregistered(drive)).or_else(of_another_part)
     }
@@ -163,23 +150,20 @@ impl DiskInventory {
 
     /// See [`holdfast_replica::Drive::set_underlying_bytes`].
     pub fn set_underlying_bytes(&self, drive: DriveId, bytes: u64) {
-        self.disks
-            .lock()
-            .get(&drive)
-            .into_iter()
-            .for_each(|held| held.drive.parts.set_underlying_bytes(bytes));
+        if let Some(held) = self.disks.lock().get(&drive) {
+            held.drive.parts.set_underlying_bytes(bytes);
+        }
     }
 
     /// The number of disks that the node has once `drive` is open.
     pub(super) fn count_with(&self, drive: &Arc<PreparedDrive>) -> usize {
-        self.expected.max(
-            1 + self.disks.lock().values().filter(|held| !Arc::ptr_eq(&held.drive, drive)).count(),
-        )
+        let disks = self.disks.lock();
+        self.expected.max(1 + disks.values().filter(|it| !Arc::ptr_eq(&it.drive, drive)).count())
     }
 
     /// Whether a disk with this id is open at another path than that of `drive`.
-    pub(super) fn has_original(&self, disk: DriveId, drive: &Arc<PreparedDrive>) -> bool {
-        self.disks.lock().get(&disk).is_some_and(|held| !Arc::ptr_eq(&held.drive, drive))
+    pub(super) fn has_original(&self, id: DriveId, drive: &Arc<PreparedDrive>) -> bool {
+        self.disks.lock().get(&id).is_some_and(|held| !Arc::ptr_eq(&held.drive, drive))
     }
 
     pub(super) fn add(

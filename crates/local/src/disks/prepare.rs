@@ -73,11 +73,15 @@ impl CandidateDisk {
 /// signature does not count, because a part's superblock can survive `mkfs`. This call blocks.
 #[must_use]
 pub fn drive_without_first_part(path: &Path) -> Option<DriveId> {
-    if disk_ids_at(path).is_ok_and(|ids| !ids.is_empty()) {
+    if is_formatted(path) {
         return None;
     }
     drive_of_further_parts(path)
         .filter(|_| path.is_dir() || has_signature(path).is_ok_and(|found| !found))
+}
+
+fn is_formatted(path: &Path) -> bool {
+    disk_ids_at(path).is_ok_and(|ids| !ids.is_empty())
 }
 
 fn has_signature(device: &Path) -> io::Result<bool> {
@@ -121,8 +125,7 @@ pub fn prepare_all(
         // A machine that joins again needs its other disks and parts all the more if one is damaged.
         let has_returned = || {
             config.bootstrap == holdfast_meta::BootstrapMode::Never
-                && (disk_ids_at(&disk.path).is_ok_and(|ids| !ids.is_empty())
-                    || drive_of_further_parts(&disk.path).is_some())
+                && (is_formatted(&disk.path) || drive_of_further_parts(&disk.path).is_some())
         };
         let is_required = is_first_start && !is_known && !has_returned();
         let prepared = if is_required { Ok(prepared?) } else { prepared };
@@ -147,17 +150,17 @@ pub fn prepare_known(config: &DiskConfig, store: &StoreConfig) -> Result<Prepare
 pub fn prepare(config: DiskConfig) -> Result<PreparedDisk, NodeError> {
     let path = &config.path;
     // Opening the disk reports an unreadable superblock with a better message.
-    if disk_ids_at(path).is_ok_and(|ids| !ids.is_empty()) {
+    if is_formatted(path) {
         return lock(config, true);
     }
     // This check precedes the lock, so that a foreign directory gets no lock file.
     check_new_disk(path)?;
     if !path.exists() {
         let whole = whole_of(path);
-        let created = if whole == path { Ok(()) } else { crashsafe::create_dir(whole) };
-        created
-            .and_then(|()| crashsafe::create_dir(path))
-            .map_err(|source| cannot_open(path, source))?;
+        if whole != path {
+            crashsafe::create_dir(whole).map_err(|source| cannot_open(path, source))?;
+        }
+        crashsafe::create_dir(path).map_err(|source| cannot_open(path, source))?;
     }
     lock(config, true)
 }
@@ -169,9 +172,7 @@ pub fn prepare(config: DiskConfig) -> Result<PreparedDisk, NodeError> {
 /// The path is invalid, its file system is not mounted, or it is a directory with other files.
 pub fn check_new_disk(path: &Path) -> Result<(), NodeError> {
     check_path(path)?;
-    if let Some(missing) = mounts::missing(path) {
-        return Err(NodeError::NotMounted { path: path.to_owned(), missing });
-    }
+    mounts::check(path)?;
     let cannot = |source| cannot_open(path, source);
     if !path.exists() && is_device_name(path) {
         let message = "there is no such device; check its name";
@@ -180,10 +181,8 @@ pub fn check_new_disk(path: &Path) -> Result<(), NodeError> {
     if path.is_dir() {
         for entry in std::fs::read_dir(path).map_err(cannot)? {
             let name = entry.map_err(cannot)?.file_name();
-            let is_part = name
-                .to_str()
-                .and_then(|it| it.strip_prefix(PART_PREFIX)?.parse::<DriveId>().ok())
-                .is_some();
+            let suffix = name.to_str().and_then(|it| it.strip_prefix(PART_PREFIX));
+            let is_part = suffix.is_some_and(|it| it.parse::<DriveId>().is_ok());
             if !is_part && !LEFTOVERS.iter().any(|leftover| name == *leftover) {
                 return Err(NodeError::ForeignDisk { path: path.to_owned() });
             }
@@ -211,9 +210,7 @@ pub fn log_disk(store: &StoreConfig) -> Result<Option<&LogDisk>, NodeError> {
     let mut names = entries.flatten().map(|entry| entry.file_name());
     if !names.any(|name| name.to_string_lossy().starts_with(LOG_DISK_PREFIX)) {
         check_path(path)?;
-        if let Some(missing) = mounts::missing(path) {
-            return Err(NodeError::NotMounted { path: path.clone(), missing });
-        }
+        mounts::check(path)?;
     }
     Ok(Some(log_disk))
 }
