@@ -129,8 +129,19 @@ pub async fn remove(
     expect: &Expect,
     name: &str,
 ) -> Result<(), ErrorBody> {
-    let (volume, catalogue) = (find(cluster, volume, expect).await?, cluster.catalogue());
-    let exists = |key: &ScheduleKey| match &volume {
+    let volume = find(cluster, volume, expect).await?;
+    let key = removable(&cluster.catalogue(), volume.as_ref(), action, name)?;
+    store(cluster, volume.as_ref(), expect, key, None).await
+}
+
+/// Finds a schedule of `volume`, or else one with a selector, and checks that it may be removed there.
+fn removable(
+    catalogue: &Catalogue,
+    volume: Option<&Volume>,
+    action: ScheduleAction,
+    name: &str,
+) -> Result<ScheduleKey, ErrorBody> {
+    let exists = |key: &ScheduleKey| match volume {
         Some(volume) => volume.schedule(key).is_some(),
         None => catalogue.selecting_schedules().any(|(it, _)| it == key),
     };
@@ -141,17 +152,13 @@ pub async fn remove(
         let reason = if action == Snapshot { Reason::NoSnapshot } else { Reason::NoBackup };
         return Err(ErrorBody::new(ErrorCode::NotFound, message, "").because(reason));
     };
-    if volume
-        .as_ref()
-        .and_then(|it| it.schedule(&key))
-        .is_some_and(|it| !it.options.selector.is_empty())
-    {
+    if volume.and_then(|it| it.schedule(&key)).is_some_and(|it| !it.options.selector.is_empty()) {
         let message = format!("schedule {name} selects the volume by its labels");
         let remedy =
             "remove the label from the volume, or name the selector in place of the volume";
         return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
     }
-    store(cluster, volume.as_ref(), expect, key, None).await
+    Ok(key)
 }
 
 /// Below feature level 6, this uses the older commands for the schedules that they can express.
@@ -188,21 +195,16 @@ pub fn last_success_ms(
 
 /// Warns if a schedule with a selector applies to no volume, or misses one only because of spaces.
 fn idle_notice(catalogue: &Catalogue, key: &ScheduleKey, spec: &ScheduleSpec) -> Option<String> {
-    let (name, labels) = (&key.1, selector::show(&spec.options.selector));
+    let (name, wanted) = (&key.1, &spec.options.selector);
+    let labels = selector::show(wanted);
+    let is_selected = |volume: &Volume| selector::selects(wanted, &volume.settings.labels);
     let is_missed = |volume: &Volume| {
         let has_trimmed = |(key, value): (&String, &String)| {
-            volume
-                .settings
-                .labels
-                .iter()
-                .any(|it| trim(it.0) == trim(key) && trim(it.1) == trim(value))
+            let mut held = volume.settings.labels.iter();
+            held.any(|it| trim(it.0) == trim(key) && trim(it.1) == trim(value))
         };
-        spec.options.selector.iter().all(has_trimmed)
-            && spec
-                .options
-                .selector
-                .iter()
-                .any(|(key, value)| volume.settings.labels.get(key) != Some(value))
+        wanted.iter().all(has_trimmed)
+            && !is_selected(volume)
             && volume.phase == LifecyclePhase::Active
             && volume.schedule(key).is_none()
     };
@@ -214,22 +216,13 @@ fn idle_notice(catalogue: &Catalogue, key: &ScheduleKey, spec: &ScheduleSpec) ->
         ));
     }
     let mut cause = "none has";
-    for volume in catalogue.volumes() {
-        if spec
-            .options
-            .selector
-            .iter()
-            .all(|(key, value)| volume.settings.labels.get(key) == Some(value))
-        {
-            match volume.schedule(key) {
-                Some(held) if !held.options.selector.is_empty() => return None,
-                Some(_) => cause = "a schedule of the same name overrides it on each that has",
-                None => {}
-            }
+    for held in catalogue.volumes().filter(|it| is_selected(it)).filter_map(|it| it.schedule(key)) {
+        if !held.options.selector.is_empty() {
+            return None;
         }
+        cause = "a schedule of the same name overrides it on each that has";
     }
-    let doubt =
-        selector::notice(&spec.options.selector).map(|it| format!(" ({it})")).unwrap_or_default();
+    let doubt = selector::notice(wanted).map(|it| format!(" ({it})")).unwrap_or_default();
     Some(format!(
         "schedule {name} selects no volume, because {cause} the labels {labels:?}; give a \
          volume these labels, or remove the schedule and set it with other labels{doubt}"
@@ -242,18 +235,12 @@ fn describe(
     key @ (action, name): &ScheduleKey,
     spec: &ScheduleSpec,
 ) -> ScheduleDetail {
-    let (snapshots, error) = match (volume, &spec.target) {
-        (None, _) => (None, None),
-        (Some(volume), None) => {
-            (Some(catalogue.scheduled_snapshots(volume.id, name).len() as u32), None)
-        }
-        (Some(volume), Some(target)) if *action == Drill => {
-            (None, volume.drill_failure(target).cloned())
-        }
-        (Some(volume), Some(target)) => {
-            (None, catalogue.backup_failure(volume, target).map(str::to_owned))
-        }
-    };
+    let own = volume.filter(|_| spec.target.is_none());
+    let snapshots = own.map(|it| catalogue.scheduled_snapshots(it.id, name).len() as u32);
+    let error = volume.zip(spec.target.as_ref()).and_then(|(volume, target)| match action {
+        Drill => volume.drill_failure(target).cloned(),
+        _ => catalogue.backup_failure(volume, target).map(str::to_owned),
+    });
     let last_ms = volume.and_then(|it| last_success_ms(catalogue, it, key, spec));
     let next_s =
         schedules::next_s(spec, volume.map_or_else(now_s, |_| spec.schedule.last_s), now_s());

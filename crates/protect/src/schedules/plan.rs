@@ -37,13 +37,9 @@ pub(super) fn run(
         }
         (_, None) => Run::Snapshot(free_name(catalogue, volume, name)),
         ((ScheduleAction::Drill, schedule), Some(target)) => {
-            let (volume, change) = (volume.id, DrillChange::Request(Some(schedule)));
-            Run::Drill(Box::new(BackupChange::Drill {
-                volume,
-                target,
-                requested_ms: now_ms,
-                change,
-            }))
+            let change = DrillChange::Request(Some(schedule));
+            let (volume, requested_ms) = (volume.id, now_ms);
+            Run::Drill(Box::new(BackupChange::Drill { volume, target, requested_ms, change }))
         }
         ((_, schedule), Some(target)) => {
             let kind = BackupKind::Scheduled(schedule);

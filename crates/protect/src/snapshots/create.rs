@@ -8,18 +8,23 @@ mod plan;
 pub(super) use plan::is_void;
 
 use super::{abandon::abandon, engine_nodes, propose};
+use futures_util::{
+    TryStreamExt as _,
+    future::join_all,
+    stream::{FuturesUnordered, TryCollect},
+};
 use holdfast_cluster::{Cluster, RoomFacts, SnapshotCallError, runner::Retry};
 use holdfast_engine::runtime::{PAUSE_MS_MAX, SnapshotAction, SnapshotError};
-use holdfast_local::clock::now;
+use holdfast_local::clock::now_ms;
 use holdfast_meta::{
-    ProposeError, Rejected, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart,
-    SnapshotRejection, Volume, VolumeName, placement::Need,
+    ProposeError, Rejected, SnapshotChange, SnapshotLabel, SnapshotPart, SnapshotRejection, Volume,
+    VolumeName, placement::Need,
 };
 use holdfast_replica::{ClaimPurpose, REPLICAS_PER_DISK_MAX};
-use holdfast_types::{Epoch, Lsn, SnapshotId, VolumeId};
+use holdfast_types::{Lsn, SnapshotId, VolumeId};
 use plan::{Intent, Request};
 use std::{collections::BTreeSet, time::Duration};
-use tokio::{task::JoinSet, time::Instant};
+use tokio::time::Instant;
 
 /// An attempt ends when an engine is replaced, which an attach or a failover does once or twice.
 const ATTEMPTS_MAX: usize = 3;
@@ -117,20 +122,10 @@ async fn attempt(
     result
 }
 
-/// Refuses a group before it makes a claim. The trash would give way to its first volumes in vain, and a
-/// release would end the claim that all snapshots of a volume share.
 async fn require_room_for_group(cluster: &Cluster, volumes: &[Volume]) -> Result<(), CreateError> {
-    let reserved = volumes.iter().filter(|it| it.has_reserved_space());
-    let names = Vec::from_iter(reserved.map(|it| it.name.as_str()));
-    let observe = || cluster.room_for_snapshots(volumes);
-    if names.len() < 2 || RoomFacts::fit(observe, Need::Snapshots).await.is_ok() {
-        return Ok(());
-    }
-    Err(CreateError::Reserved(format!(
-        "the available disks cannot reserve space for the snapshots of all the volumes {}; add disks, \
-         delete volumes or snapshots, or turn a reservation off",
-        names.join(", ")
-    )))
+    let Some(refusal) = plan::group_refusal(volumes) else { return Ok(()) };
+    let fit = RoomFacts::fit(|| cluster.room_for_snapshots(volumes), Need::Snapshots).await;
+    fit.map(drop).map_err(|_| refusal)
 }
 
 /// Waits for the nodes that a snapshot needs. The trash may give way to a snapshot before its engine is
@@ -196,17 +191,14 @@ async fn begin(
     volumes: &[Volume],
     label: &SnapshotLabel,
 ) -> Result<Vec<SnapshotId>, ProposeError> {
-    let mut parts = Vec::new();
     let engines = Box::pin(engine_nodes(cluster, volumes)).await;
-    for (volume, engine) in volumes.iter().zip(engines) {
-        parts.push(SnapshotPart {
-            id: SnapshotId::random().on(volume.id.first_stripe().place()),
-            volume: volume.id,
-            engine,
-        });
-    }
+    let part = |(volume, engine): (&Volume, _)| {
+        let id = SnapshotId::random().on(volume.id.first_stripe().place());
+        SnapshotPart { id, volume: volume.id, engine }
+    };
+    let parts = Vec::from_iter(volumes.iter().zip(engines).map(part));
     let ids: Vec<_> = parts.iter().map(|part| part.id).collect();
-    let (created_ms, group) = (now().as_millis() as u64, label.group.map(|_| SnapshotId::random()));
+    let (created_ms, group) = (now_ms(), label.group.map(|_| SnapshotId::random()));
     let label = SnapshotLabel { created_ms, group, ..label.clone() };
     let begun = propose(cluster, SnapshotChange::Begin { label, parts }).await;
     if matches!(begun, Err(ProposeError::Unknown)) {
@@ -218,145 +210,95 @@ async fn begin(
 /// Has the engines log stored intents, and stores the LSNs.
 async fn complete(cluster: &Cluster, ids: &[SnapshotId]) -> Result<(), CreateError> {
     let Some(intents) = plan::intents(&cluster.catalogue(), ids)? else { return Ok(()) };
-    let part = |Intent { snapshot, epoch, has_clients }| Part {
-        cluster: cluster.clone(),
-        snapshot,
-        epoch,
-        has_clients,
-    };
-    let parts = Vec::from_iter(intents.into_iter().map(part));
-    let paused = parts.len() > 1;
-    if paused && let Err(error) = pause(&parts).await {
-        let resume =
-            |part: &Part| part.call(SnapshotAction::Resume { id: part.snapshot.id }, PAUSE_MAX);
-        parts.iter().map(resume).collect::<JoinSet<_>>().join_all().await;
+    let paused = intents.len() > 1;
+    if paused && let Err(error) = pause(cluster, &intents).await {
+        let resume = |id| SnapshotAction::Resume { id };
+        join_all(intents.iter().map(|it| it.call(cluster, resume(it.id), PAUSE_MAX))).await;
         return Err(error);
     }
-    let log = |part: &Part| {
-        let (id, label) = (part.snapshot.id, part.snapshot.label.to_bytes());
-        part.call(SnapshotAction::Create { id, label, paused }, COMMIT_MAX)
-    };
-    let mut logged = each(parts.iter().map(log)).await?;
-    logged.extend(
-        each(parts.iter().flat_map(Part::further_lsns).collect::<Vec<_>>().into_iter()).await?,
-    );
+    let mut logged = log(cluster, &intents, paused).await?;
+    // An engine answers a repeated create with its first result, and refuses one that has no pause.
+    let further = Vec::from_iter(intents.iter().flat_map(Intent::further_stripes));
+    logged.extend(log(cluster, &further, true).await?);
     Ok(propose(cluster, SnapshotChange::Finish(logged)).await?)
 }
 
+/// Returns where the engines have logged the snapshots.
+async fn log(
+    cluster: &Cluster,
+    intents: &[Intent],
+    paused: bool,
+) -> Result<Vec<(SnapshotId, Lsn)>, CreateError> {
+    let create =
+        |it: &Intent| SnapshotAction::Create { id: it.id, label: it.label.clone(), paused };
+    each(intents.iter().map(|it| it.call(cluster, create(it), COMMIT_MAX))).await
+}
+
 /// Pauses the writes of all volumes. Clients are paused last, when every engine has answered.
-async fn pause(parts: &[Part]) -> Result<(), CreateError> {
-    let prepare = |part: &Part| {
-        let action = match part.has_clients {
-            // Resuming a nonexistent pause has no effect, and checks that the engine is running.
-            true => SnapshotAction::Resume { id: SnapshotId::random() },
-            false => SnapshotAction::Pause { id: part.snapshot.id, for_ms: PAUSE_MS_MAX },
-        };
-        part.call(action, COMMIT_MAX)
+async fn pause(cluster: &Cluster, intents: &[Intent]) -> Result<(), CreateError> {
+    let prepare = |it: &Intent| match it.has_clients {
+        // Resuming a nonexistent pause has no effect, and checks that the engine is running.
+        true => SnapshotAction::Resume { id: SnapshotId::random() },
+        false => SnapshotAction::Pause { id: it.id, for_ms: PAUSE_MS_MAX },
     };
-    each(parts.iter().map(prepare)).await?;
-    let for_ms = PAUSE_MAX.as_millis() as u64;
-    let pause =
-        |part: &Part| part.call(SnapshotAction::Pause { id: part.snapshot.id, for_ms }, PAUSE_MAX);
-    each(parts.iter().filter(|part| part.has_clients).map(pause)).await.map(drop)
+    each(intents.iter().map(|it| it.call(cluster, prepare(it), COMMIT_MAX))).await?;
+    let pause = |id| SnapshotAction::Pause { id, for_ms: PAUSE_MAX.as_millis() as u64 };
+    let in_use = intents.iter().filter(|it| it.has_clients);
+    each(in_use.map(|it| it.call(cluster, pause(it.id), PAUSE_MAX))).await.map(drop)
 }
 
 /// Runs calls concurrently, and stops at the first error.
-async fn each<T: Send + 'static>(
-    calls: impl Iterator<Item = impl Future<Output = Result<T, CreateError>> + Send + 'static>,
-) -> Result<Vec<T>, CreateError> {
-    let (mut running, mut results) = (calls.collect::<JoinSet<_>>(), Vec::new());
-    while let Some(joined) = running.join_next().await {
-        results.push(joined.map_err(|_| ProposeError::Unknown)??);
-    }
-    Ok(results)
+fn each<T, F: Future<Output = Result<T, CreateError>>>(
+    calls: impl Iterator<Item = F>,
+) -> TryCollect<FuturesUnordered<F>, Vec<T>> {
+    FuturesUnordered::from_iter(calls).try_collect()
 }
 
-/// One snapshot whose intent is stored.
-#[derive(Clone)]
-struct Part {
-    cluster: Cluster,
-    snapshot: Snapshot,
-    epoch: Epoch,
-    has_clients: bool,
-}
-
-impl Part {
-    /// Asks the further stripes where they have logged the snapshot. An engine answers a repeated
-    /// create with its first result, and refuses one that has no pause.
-    fn further_lsns(
-        &self,
-    ) -> Vec<impl Future<Output = Result<(SnapshotId, Lsn), CreateError>> + use<>> {
-        let ask = |id: SnapshotId| {
-            let mut part = self.clone();
-            part.snapshot.id = id;
-            part.call(SnapshotAction::Create { id, label: Vec::new(), paused: true }, COMMIT_MAX)
-        };
-        self.snapshot.id.stripes().skip(1).map(ask).collect()
-    }
-
+impl Intent {
     /// Calls the engine that the intent is bound to, and waits for it if it is still starting.
-    fn call(
+    async fn call(
         &self,
+        cluster: &Cluster,
         action: SnapshotAction,
         within: Duration,
-    ) -> impl Future<Output = Result<(SnapshotId, Lsn), CreateError>> + use<> {
-        let part = self.clone();
-        async move {
-            let mut catalogues = part.cluster.meta.catalogue();
-            let void = async {
-                let _ = catalogues
-                    .wait_for(|it| is_void(it, part.snapshot.id.whole(), part.epoch))
-                    .await;
-            };
-            let name = part.snapshot.volume_name.clone();
-            tokio::select! {
-                biased;
-                result = part.call_until(action, Instant::now() + within) => match result {
-                    Ok(lsn) => Ok((part.snapshot.id, lsn)),
-                    Err(SnapshotCallError::Engine(SnapshotError::Ended)) => Err(CreateError::Interrupted(name)),
-                    Err(cause) => Err(CreateError::Engine(name, cause)),
-                },
-                () = void => Err(CreateError::Interrupted(name)),
-            }
+    ) -> Result<(SnapshotId, Lsn), CreateError> {
+        let (mut catalogues, name) = (cluster.meta.catalogue(), self.volume_name.clone());
+        tokio::select! {
+            biased;
+            result = self.call_until(cluster, action, Instant::now() + within) => match result {
+                Ok(lsn) => Ok((self.id, lsn)),
+                Err(SnapshotCallError::Engine(SnapshotError::Ended)) => Err(CreateError::Interrupted(name)),
+                Err(cause) => Err(CreateError::Engine(name, cause)),
+            },
+            _ = catalogues.wait_for(|it| is_void(it, self.id.whole(), self.epoch)) => Err(CreateError::Interrupted(name)),
         }
     }
 
     async fn call_until(
         &self,
+        cluster: &Cluster,
         action: SnapshotAction,
         deadline: Instant,
     ) -> Result<Lsn, SnapshotCallError> {
-        let (cluster, volume) = (&self.cluster, self.snapshot.volume);
+        use SnapshotCallError::{Engine, Query};
+        use SnapshotError::{NoEngine, OtherEpoch, Stopped};
+        let (stripe, epoch) = (self.volume.first_stripe().on(self.id.place()), self.epoch);
         // The last attempt needs time for its answer.
         let limit = deadline.saturating_duration_since(Instant::now() + 2 * RETRY_MAX);
         let mut retry = Retry::backoff(RETRY_FIRST, RETRY_MAX).within(limit);
         loop {
             let catalogue = cluster.catalogue();
-            let node = catalogue.volume(volume).and_then(|it| catalogue.engine_node(it));
+            let node = catalogue.volume(self.volume).and_then(|it| catalogue.engine_node(it));
             let left = deadline.saturating_duration_since(Instant::now());
             let result = match node {
                 Some(node) => {
-                    cluster
-                        .snapshot_action(
-                            node,
-                            volume.first_stripe().on(self.snapshot.id.place()),
-                            self.epoch,
-                            action.clone(),
-                            left,
-                        )
-                        .await
+                    cluster.snapshot_action(node, stripe, epoch, action.clone(), left).await
                 }
-                None => Err(SnapshotError::NoEngine.into()),
+                None => Err(NoEngine.into()),
             };
             match result {
-                Err(
-                    SnapshotCallError::Query(_)
-                    | SnapshotCallError::Engine(
-                        SnapshotError::NoEngine
-                        | SnapshotError::OtherEpoch(_)
-                        | SnapshotError::Stopped,
-                    ),
-                ) if retry.again().await => {}
+                Err(Query(_) | Engine(NoEngine | OtherEpoch(_) | Stopped))
+                    if retry.again().await => {}
                 result => return result.map(|point| point.lsn),
             }
         }

@@ -2,14 +2,13 @@
 
 use super::{
     local::{LocalEngine, StepError},
-    plan::{self, CheckStep, name_of},
+    plan::{self, CheckStep, Revert},
     propose,
 };
 use holdfast_cluster::{
     Cluster,
     runner::{self, Controller, Next, Schedule},
 };
-use holdfast_engine::revert::{self, RevertStep};
 use holdfast_meta::{Catalogue, SnapshotChange, Volume};
 use holdfast_reconcile::{AttachMode, SnapshotWork, snapshot_work};
 use holdfast_types::{Epoch, SnapshotId, VolumeId};
@@ -41,12 +40,7 @@ impl Controller for Worker<'_> {
     async fn pass(&mut self) -> Next {
         let LocalEngine { cluster, volume, epoch } = self.engine;
         let catalogue = cluster.catalogue();
-        // A maintenance attachment can end and restart before this node notices, so check whether a
-        // snapshot is waiting for a newer epoch.
-        let is_outdated = |it: &Volume| it.epoch == epoch && catalogue.awaits_next_engine(it);
-        if self.access == AttachMode::Maintenance
-            && catalogue.volume(volume).is_some_and(is_outdated)
-        {
+        if plan::is_outdated(&catalogue, volume, epoch, self.access) {
             return Next::Stop;
         }
         let work = snapshot_work(&catalogue, volume, epoch, self.access);
@@ -93,14 +87,14 @@ impl Worker<'_> {
         let succeeded = match self.unreported.take() {
             Some((target, succeeded)) if target == snapshot => succeeded,
             _ => {
-                // A replica cannot apply a revert to a snapshot that it lacks. The check removes the
-                // snapshot from the catalogue, and the revert with it.
                 let held = self.engine.snapshots().await?;
-                if held.whole().iter().all(|it| it.id != snapshot) {
+                let unfinished = self.engine.unfinished_revert().await?;
+                let Some(revert) = plan::revert(catalogue, volume, snapshot, &held, unfinished)
+                else {
                     let check = SnapshotChange::RequestCheck(volume.id);
                     return Ok(propose(self.engine.cluster, check).await?);
-                }
-                self.log_revert(catalogue, volume, snapshot).await?
+                };
+                self.log_revert(revert).await?
             }
         };
         self.unreported = Some((snapshot, succeeded));
@@ -113,52 +107,28 @@ impl Worker<'_> {
 
     /// Returns `true` if the revert is committed, and `false` if the replicas lack free space for
     /// it.
-    async fn log_revert(
-        &mut self,
-        catalogue: &Catalogue,
-        volume: &Volume,
-        snapshot: SnapshotId,
-    ) -> Result<bool, StepError> {
-        let cluster = self.engine.cluster;
-        let mut steps = self.engine.unfinished_revert().await?;
-        if !steps.contains(&RevertStep::Revert(snapshot)) {
-            steps.extend(revert::steps(snapshot, SnapshotId::random()));
-        }
-        let succeeded = match self.engine.take_steps(steps).await {
-            // Once the stripes have the marker, some of them may have reverted, so the others must follow.
+    async fn log_revert(&self, revert: Revert) -> Result<bool, StepError> {
+        let (succeeded, event) = match self.engine.take_steps(revert.steps).await {
             Err(StepError::NoSpace)
-                if volume.keeps_only_snapshots()
-                    || self.engine.unfinished_revert().await?.is_empty() =>
+                if revert.may_end_midway || self.engine.unfinished_revert().await?.is_empty() =>
             {
-                false
+                (false, revert.on_failure)
             }
-            reverted => reverted.map(|()| true)?,
+            reverted => (reverted.map(|()| true)?, revert.on_success),
         };
-        if !volume.keeps_only_snapshots() {
-            let target = name_of(catalogue, snapshot);
-            cluster.events.record(match succeeded {
-                true => format!("volume {}: reverted to snapshot {target}", volume.name),
-                false => format!(
-                    "volume {}: cannot revert to snapshot {target}, because its disks are full",
-                    volume.name
-                ),
-            });
-        }
+        event.into_iter().for_each(|it| self.engine.cluster.events.record(it));
         Ok(succeeded)
     }
 
     async fn check(&self, catalogue: &Catalogue, volume: &Volume) -> Result<(), StepError> {
-        let held = self.engine.snapshots().await?;
-        self.engine
-            .cluster
-            .report_forgotten_snapshots(catalogue, volume.lowest_stripe(), held.whole())
-            .await?;
+        let (cluster, held) = (self.engine.cluster, self.engine.snapshots().await?);
+        cluster.report_forgotten_snapshots(catalogue, volume.lowest_stripe(), held.whole()).await?;
         self.engine.reconcile_markers(volume, &held).await?;
         for step in plan::check_steps(catalogue, volume, self.engine.epoch, &held) {
             match step {
                 CheckStep::Delete(id) => self.engine.delete(id).await?,
-                CheckStep::Propose(command) => drop(self.engine.cluster.propose(*command).await?),
-                CheckStep::Record(event) => self.engine.cluster.events.record(event),
+                CheckStep::Propose(command) => drop(cluster.propose(*command).await?),
+                CheckStep::Record(event) => cluster.events.record(event),
             }
         }
         Ok(())

@@ -107,11 +107,8 @@ impl Agenda {
         if let Some(due_s) = self.due.remove(&id) {
             self.queue.remove(&(due_s, id));
         }
-        match schedules::active(&self.seen, id)
-            .iter()
-            .map(|(_, it)| schedules::due_s(it, self.now_s))
-            .min()
-        {
+        let active = schedules::active(&self.seen, id);
+        match active.iter().map(|(_, it)| schedules::due_s(it, self.now_s)).min() {
             Some(due_s) if !self.running.contains(&id) => {
                 // The failing schedule may have been changed or removed.
                 if due_s > self.now_s {

@@ -58,11 +58,9 @@ impl Controller for Sweeper {
     async fn pass(&mut self) -> Next {
         for command in self.leftovers.commands(&self.cluster.catalogue(), Instant::now()) {
             // The catalogue rejects a command if its target is in use by now.
-            if !matches!(
-                self.cluster.propose(command).await,
-                Ok(_) | Err(ProposeError::Rejected(_))
-            ) {
-                return Next::Failed;
+            match self.cluster.propose(command).await {
+                Ok(_) | Err(ProposeError::Rejected(_)) => {}
+                Err(_) => return Next::Failed,
             }
         }
         Next::Idle
@@ -87,10 +85,8 @@ impl Leftovers {
         }
         let new_views = catalogue.idle_snapshot_views().filter(|it| !is_ready(it)).map(|it| it.id);
         let new_views = overdue(&mut self.new_views, new_views, now, APPLY_MAX + LEFTOVER_AFTER);
-        let volumes = catalogue
-            .idle_snapshot_views()
-            .filter(|it| is_ready(it))
-            .chain(catalogue.unreverted_volumes());
+        let idle = catalogue.idle_snapshot_views().filter(|it| is_ready(it));
+        let volumes = idle.chain(catalogue.unreverted_volumes());
         let volumes = overdue(&mut self.volumes, volumes.map(|it| it.id), now, LEFTOVER_AFTER);
         let views =
             overdue(&mut self.views, unconfirmed_views(catalogue), now, CONFIRMATION_LAG_MAX);

@@ -7,7 +7,8 @@ use holdfast_engine::{
     runtime::{ShardGone, SnapshotAction, SnapshotError},
 };
 use holdfast_meta::{
-    BackupChange, Command, Inflow, InflowGuard, ProposeError, ReplicaMember, StripeRef, Volume,
+    BackupChange, Command, FeatureLevel, Inflow, InflowGuard, ProposeError, ReplicaMember,
+    StripeRef, Volume,
 };
 use holdfast_types::{Epoch, Lsn, SnapshotId, StripeId, VolumeId};
 use holdfast_wire::snapshot::SnapshotReport;
@@ -137,11 +138,10 @@ impl LocalEngine<'_> {
 
     /// The steps that an interrupted revert has left, which only a striped volume can have.
     pub async fn unfinished_revert(&self) -> Result<Vec<RevertStep>, StepError> {
-        Ok(if self.volume.is_striped() {
-            revert::remaining_steps(&self.snapshots_by_stripe().await?.concat())
-        } else {
-            Vec::new()
-        })
+        if !self.volume.is_striped() {
+            return Ok(Vec::new());
+        }
+        Ok(revert::remaining_steps(&self.snapshots_by_stripe().await?.concat()))
     }
 
     /// Lists the snapshots on the volume's replicas.
@@ -215,9 +215,7 @@ impl LocalEngine<'_> {
         self.cluster.propose(Command::Backup(found)).await?;
         match extent {
             FoundInflow::Doubtful => {
-                let (from, to) = (InflowGuard::Marked, InflowGuard::Doubtful);
-                let doubt = BackupChange::SetGuard { volume, from, to };
-                self.cluster.propose(Command::Backup(doubt)).await?;
+                self.set_guard(InflowGuard::Doubtful).await?;
                 return Ok(true);
             }
             FoundInflow::OnSomeStripes => self.note_resumed().await?,
@@ -229,12 +227,14 @@ impl LocalEngine<'_> {
 
     /// Records that the restore continues only on the stripes that have a marker.
     pub(crate) async fn note_resumed(&self) -> Result<(), StepError> {
-        if self.cluster.meta.feature_level() >= holdfast_meta::FeatureLevel::V8 {
-            let (volume, from, to) = (self.volume, InflowGuard::Marked, InflowGuard::Resumed);
-            self.cluster
-                .propose(Command::Backup(BackupChange::SetGuard { volume, from, to }))
-                .await?;
+        if self.cluster.meta.feature_level() >= FeatureLevel::V8 {
+            self.set_guard(InflowGuard::Resumed).await?;
         }
         Ok(())
+    }
+
+    async fn set_guard(&self, to: InflowGuard) -> Result<(), ProposeError> {
+        let change = BackupChange::SetGuard { volume: self.volume, from: InflowGuard::Marked, to };
+        self.cluster.propose(Command::Backup(change)).await.map(drop)
     }
 }

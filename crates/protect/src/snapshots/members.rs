@@ -33,20 +33,14 @@ pub(crate) async fn snapshot_view_of(
         catalogue.require_confirmed(view.id)?;
     }
     let wishes = Wishes { near: Some(near), ..Wishes::default() };
-    let members = choose_members(
-        cluster,
-        snapshot,
-        source,
-        &source.settings.rules,
-        (wishes, &BTreeSet::new()),
-        source.settings.replicas,
-    )
-    .await?;
+    let (rules, wishes) = (&source.settings.rules, (wishes, &BTreeSet::new()));
+    let count = source.settings.replicas;
+    let members = choose_members(cluster, snapshot, source, rules, wishes, count).await?;
     // A snapshot view holds no data of its own, so a missing replica is not worth a rebuild.
     let (size_bytes, replicas) = (snapshot.size_bytes, members.len() as u8);
     let wanted = VolumeSummary { size_bytes, replicas, min_replicas: 1, ..fresh(name, source) };
     let volume = with_members(wanted, members);
-    Ok(NewClone { snapshot: snapshot.id, volume, rules: source.settings.rules.clone() })
+    Ok(NewClone { snapshot: snapshot.id, volume, rules: rules.clone() })
 }
 
 /// A new volume with the settings of `source`.
@@ -97,10 +91,8 @@ async fn holders(
     source: StripeRef<'_>,
 ) -> Result<Vec<ReplicaMember>, CreateError> {
     let busy = || Rejected::from(SnapshotRejection::Busy(source.volume.name.clone()));
-    let lsn = snapshot
-        .lsn_on(source.id)
-        .filter(|_| !source.volume.snapshots_unchecked)
-        .ok_or_else(busy)?;
+    let lsn = snapshot.lsn_on(source.id).filter(|_| !source.volume.snapshots_unchecked);
+    let lsn = lsn.ok_or_else(busy)?;
     let (began, mut search) = (Instant::now(), plan::Search::new(source, lsn));
     let mut poll = Retry::every(POLL_INTERVAL);
     while poll.next().await {

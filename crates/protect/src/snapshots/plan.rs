@@ -3,9 +3,10 @@
 
 use super::local::{HeldSnapshots, markers};
 use holdfast_cluster::Fitness;
+use holdfast_engine::revert::{self, RevertStep};
 use holdfast_meta::{Catalogue, Command, Inflow, InflowStage, SnapshotChange, Volume};
-use holdfast_reconcile::check_commands;
-use holdfast_types::{Epoch, NodeId, SnapshotId};
+use holdfast_reconcile::{AttachMode, check_commands};
+use holdfast_types::{Epoch, NodeId, SnapshotId, VolumeId};
 
 /// The maximum number of lost snapshots that one event names.
 const NAMED_MAX: usize = 10;
@@ -24,6 +25,53 @@ pub(super) fn engine_node(
         .engine_node(volume)
         .or(voters.min_by_key(|it| (fitness(*it), *it != me)))
         .unwrap_or(me)
+}
+
+/// Whether a snapshot waits for a newer maintenance engine than that of `epoch`. A maintenance
+/// attachment can end and restart before its node notices.
+pub(super) fn is_outdated(
+    catalogue: &Catalogue,
+    id: VolumeId,
+    epoch: Epoch,
+    mode: AttachMode,
+) -> bool {
+    let awaits_next = |it: &Volume| it.epoch == epoch && catalogue.awaits_next_engine(it);
+    mode == AttachMode::Maintenance && catalogue.volume(id).is_some_and(awaits_next)
+}
+
+/// The steps of a revert, and the event for each outcome.
+pub(super) struct Revert {
+    pub(super) steps: Vec<RevertStep>,
+    /// Once the stripes have the marker, some of them may have reverted, so the others must follow. Only
+    /// a deleted volume is exempt.
+    pub(super) may_end_midway: bool,
+    pub(super) on_success: Option<String>,
+    pub(super) on_failure: Option<String>,
+}
+
+/// Continues with the `steps` that an interrupted revert has left. Returns `None` if the replicas lack the
+/// snapshot, and so cannot apply the revert. A check then removes both from the catalogue.
+pub(super) fn revert(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    snapshot: SnapshotId,
+    held: &HeldSnapshots,
+    mut steps: Vec<RevertStep>,
+) -> Option<Revert> {
+    held.whole().iter().find(|it| it.id == snapshot)?;
+    if !steps.contains(&RevertStep::Revert(snapshot)) {
+        steps.extend(revert::steps(snapshot, SnapshotId::random()));
+    }
+    let (target, is_deleted) = (name_of(catalogue, snapshot), volume.keeps_only_snapshots());
+    let event = |what| (!is_deleted).then(|| format!("volume {}: {what}", volume.name));
+    Some(Revert {
+        steps,
+        may_end_midway: is_deleted,
+        on_success: event(format!("reverted to snapshot {target}")),
+        on_failure: event(format!(
+            "cannot revert to snapshot {target}, because its disks are full"
+        )),
+    })
 }
 
 /// What the markers on a volume's replicas call for.
@@ -112,7 +160,7 @@ pub(super) fn check_steps(
     steps
 }
 
-pub(super) fn name_of(catalogue: &Catalogue, snapshot: SnapshotId) -> String {
+fn name_of(catalogue: &Catalogue, snapshot: SnapshotId) -> String {
     let name = catalogue.snapshot(snapshot).and_then(|it| it.label.name.as_ref());
     name.map_or_else(|| snapshot.to_string(), ToString::to_string)
 }
@@ -121,6 +169,8 @@ pub(super) fn name_of(catalogue: &Catalogue, snapshot: SnapshotId) -> String {
 mod tests {
     use super::*;
     use holdfast_fixtures::{VOLUME, attached_volume, copy, one_volume, take_snapshot};
+    use holdfast_types::Lsn;
+    use holdfast_wire::snapshot::SnapshotReport;
 
     #[test]
     fn a_maintenance_engine_prefers_a_fit_voter_and_then_this_node() {
@@ -150,5 +200,30 @@ mod tests {
             [CheckStep::Propose(Box::new(command)), CheckStep::Record(event.to_owned())]
         );
         assert_eq!(markers_step(volume, &held), MarkersStep::Delete(Vec::new()));
+    }
+
+    #[test]
+    fn a_revert_needs_its_snapshot_and_is_logged_once() {
+        let (catalogue, id) = (one_volume(), SnapshotId::from_u128(1));
+        let volume = catalogue.volume(VOLUME).unwrap();
+        let report = SnapshotReport {
+            id,
+            lsn: Lsn::new(1),
+            history: volume.lowest_stripe().history,
+            blocks: 1,
+            label: Vec::new(),
+            parent: None,
+            applied: true,
+        };
+        let once = || vec![RevertStep::Revert(id)];
+        for (held, unfinished, expected) in [
+            (vec![], vec![], None),
+            (vec![report.clone()], vec![], Some(once())),
+            (vec![report], once(), Some(once())),
+        ] {
+            let planned =
+                revert(&catalogue, volume, id, &HeldSnapshots::of(vec![held]), unfinished);
+            assert_eq!(planned.map(|it| it.steps), expected);
+        }
     }
 }

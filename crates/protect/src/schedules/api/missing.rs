@@ -8,6 +8,7 @@ use holdfast_meta::{
     TargetName, Volume,
 };
 use holdfast_types::advice;
+use holdfast_volumes::creation::both;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The remedy if the former settings are not known.
@@ -66,9 +67,8 @@ impl FormerSettings {
 
     /// Names the settings that a volume, whose record in the trash was `trashed`, lacks in `catalogue`.
     pub fn lost_in_trash(catalogue: &Catalogue, trashed: &Volume) -> Option<String> {
-        Self::default()
-            .with_trashed(Some(trashed))
-            .missing(catalogue, catalogue.volume(trashed.id)?)
+        let former = Self::default().with_trashed(Some(trashed));
+        former.missing(catalogue, catalogue.volume(trashed.id)?)
     }
 
     /// Names the settings that `volume` lacks, with the commands that set them.
@@ -109,7 +109,7 @@ impl FormerSettings {
         let unknown = (!unknown.is_empty()).then(|| {
             format!("volume {name} lacks the schedules or protection that it had for {unknown}; {SET_AGAIN}")
         });
-        holdfast_volumes::creation::both(known, unknown)
+        both(known, unknown)
     }
 }
 

@@ -7,23 +7,22 @@ use holdfast_api::types::{
 use holdfast_cluster::Cluster;
 use holdfast_meta::{
     Catalogue,
-    ScheduleAction::{Backup, Snapshot},
+    ScheduleAction::{self, Backup, Snapshot},
 };
 
 pub fn list_snapshots(catalogue: &Catalogue) -> Vec<ScheduleStatus> {
-    super::list(catalogue, Snapshot)
-        .into_iter()
-        .filter(|it| !it.volume.is_empty())
-        .map(snapshot_status)
-        .collect()
+    of_volumes(catalogue, Snapshot).map(snapshot_status).collect()
 }
 
 pub fn list_backups(catalogue: &Catalogue) -> Vec<BackupScheduleStatus> {
-    super::list(catalogue, Backup)
-        .into_iter()
-        .filter(|it| !it.volume.is_empty())
-        .map(backup_status)
-        .collect()
+    of_volumes(catalogue, Backup).map(backup_status).collect()
+}
+
+fn of_volumes(
+    catalogue: &Catalogue,
+    action: ScheduleAction,
+) -> impl Iterator<Item = ScheduleDetail> {
+    super::list(catalogue, action).into_iter().filter(|it| !it.volume.is_empty())
 }
 
 pub async fn set_snapshots(
@@ -32,9 +31,8 @@ pub async fn set_snapshots(
     expect: Expect,
     set: SetSchedule,
 ) -> Result<ScheduleStatus, ErrorBody> {
-    super::set(cluster, Snapshot, &expect, plain(volume, set.name, set.interval_s, set.keep))
-        .await
-        .map(snapshot_status)
+    let put = plain(volume, set.name, set.interval_s, set.keep);
+    super::set(cluster, Snapshot, &expect, put).await.map(snapshot_status)
 }
 
 pub async fn set_backups(
@@ -43,10 +41,8 @@ pub async fn set_backups(
     expect: Expect,
     set: SetBackupSchedule,
 ) -> Result<BackupScheduleStatus, ErrorBody> {
-    let put = PutSchedule {
-        target: Some(set.target),
-        ..plain(volume, set.name, set.interval_s, set.keep)
-    };
+    let put = plain(volume, set.name, set.interval_s, set.keep);
+    let put = PutSchedule { target: Some(set.target), ..put };
     super::set(cluster, Backup, &expect, put).await.map(backup_status)
 }
 

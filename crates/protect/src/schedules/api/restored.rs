@@ -8,6 +8,7 @@ use holdfast_meta::{
     ScheduleAction::{Backup, Drill, Snapshot},
     ScheduleKey, TargetName,
 };
+use holdfast_values::selector::selects;
 
 /// The schedules for `volume`, which gets the stored labels too.
 ///
@@ -22,9 +23,8 @@ pub(crate) fn settings(
     let (catalogue, mut found) = (cluster.catalogue(), Vec::new());
     let has_schedule = |key: &ScheduleKey| {
         let mut namesakes = catalogue.selecting_schedules().filter(|(it, _)| *it == key);
-        namesakes.any(|(_, it)| {
-            it.options.selector.iter().all(|(key, value)| settings.labels.get(key) == Some(value))
-        }) || catalogue.find_volume(volume).is_some_and(|it| it.schedule(key).is_some())
+        namesakes.any(|(_, it)| selects(&it.options.selector, &settings.labels))
+            || catalogue.find_volume(volume).is_some_and(|it| it.schedule(key).is_some())
     };
     let mut all = vec![(Snapshot, &settings.snapshot_schedules)];
     if catalogue.writable_target(target).is_ok() {

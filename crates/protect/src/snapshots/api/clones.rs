@@ -16,7 +16,7 @@ use holdfast_cluster::{Cluster, api::errors, security::Security};
 use holdfast_meta::{
     COPY_LABEL, FeatureLevel, NewClone, Snapshot, SnapshotChange, SnapshotLabel, SnapshotRejection,
     Volume, VolumeName, VolumeSettings, VolumeSummary,
-    placement::{Need, PlacementRequest, Wishes},
+    placement::{Need, Wishes},
 };
 use holdfast_types::{NodeId, SnapshotId};
 use holdfast_volumes::{
@@ -137,14 +137,7 @@ async fn copy(
     let is_own = snapshot.is_none();
     // The trash may give way to the snapshot or to its view, so a refusal must come first.
     let new = Box::pin(creation::rehearse(cluster, security, &request)).await?;
-    let (stripes, reserve) =
-        (new.volume.id.stripe_count(), request.inherited.as_ref().is_some_and(|it| it.reserve));
-    let (replicas, size_bytes) =
-        (new.volume.members.len() as u8, new.volume.size_bytes.div_ceil(stripes.into()));
-    let stripe = PlacementRequest { replicas, size_bytes, rules: &new.rules };
-    let need =
-        Need::Volume { request: stripe, stripes, wishes: Wishes { reserve, ..Wishes::default() } };
-    room::require_for_clone(cluster, (&source, is_own), need).await?;
+    room::require_for_clone(cluster, (&source, is_own), plan::need_of_copy(&new, &request)).await?;
     let from = snapshot.as_ref().and_then(Snapshot::full_name).unwrap_or(source.name.clone());
     let snapshot = match snapshot {
         Some(snapshot) => {
@@ -186,15 +179,14 @@ pub(super) async fn create_view(
     source: &Volume,
     near: NodeId,
 ) -> Result<(), ErrorBody> {
-    let new = snapshot_view_of(cluster, snapshot, source, near)
-        .await
-        .map_err(|error| failed(cluster, error))?;
-    match proposal::propose(cluster, new.creation(), false).await {
-        Err(error) if error.reason != Reason::Exists => Err(error),
-        _ => creation::wait_ready(cluster, errors::volume(cluster, name.as_str())?.id)
-            .await
-            .map(drop),
+    let new = snapshot_view_of(cluster, snapshot, source, near).await;
+    let new = new.map_err(|error| failed(cluster, error))?;
+    if let Err(error) = proposal::propose(cluster, new.creation(), false).await
+        && error.reason != Reason::Exists
+    {
+        return Err(error);
     }
+    creation::wait_ready(cluster, errors::volume(cluster, name.as_str())?.id).await.map(drop)
 }
 
 async fn take_snapshot(

@@ -7,8 +7,9 @@ use holdfast_cluster::{
     hung::unless_hung,
     name_of,
     peer::{PeerQuery, PeerResponse, SpaceQuery, SpaceResponse},
+    runner::Retry,
 };
-use holdfast_meta::{Catalogue, Snapshot, SnapshotStage, StripeRef, Volume};
+use holdfast_meta::{Catalogue, ReplicaMember, Snapshot, SnapshotStage, StripeRef, Volume};
 use holdfast_replica::Deletion;
 use holdfast_types::{DiskId, NodeId, StripeId, StripePlace, VolumeId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
@@ -38,7 +39,7 @@ pub async fn preview(cluster: &Cluster, names: &str) -> Result<DeletionPreview, 
             families.entry(stripe).or_default().push(snapshot);
         }
     }
-    let mut disks = BTreeMap::new();
+    let mut drives = BTreeMap::new();
     for (stripe, snapshots) in &families {
         let answers = measure(cluster, &catalogue, snapshots, stripe.place()).await;
         found.freed_bytes += answers.iter().filter_map(|it| it.1).max().ok_or_else(|| {
@@ -47,14 +48,14 @@ pub async fn preview(cluster: &Cluster, names: &str) -> Result<DeletionPreview, 
             ErrorBody::new(ErrorCode::Unavailable, message, remedy)
         })?;
         for (disk, bytes) in answers {
-            let sum = disks.entry(disk.drive()).or_insert(Some(0));
+            let sum = drives.entry(disk.drive()).or_insert(Some(0));
             *sum = sum.zip(bytes).map(|(sum, bytes)| sum + bytes);
         }
     }
-    found.total_freed_bytes = disks.values().flatten().sum();
-    found.disks.extend(disks.into_iter().filter_map(|(id, freed_bytes)| {
-        let disk = catalogue.drive(id)?;
-        let (node, path) = (name_of(cluster, disk.node), disk.path.clone());
+    found.total_freed_bytes = drives.values().flatten().sum();
+    found.disks.extend(drives.into_iter().filter_map(|(id, freed_bytes)| {
+        let drive = catalogue.drive(id)?;
+        let (node, path) = (name_of(cluster, drive.node), drive.path.clone());
         Some(FreedOnDisk { node, disk: id.to_string(), path, freed_bytes })
     }));
     found.disks.sort_by(|a, b| (&a.node, &a.path).cmp(&(&b.node, &b.path)));
@@ -84,34 +85,17 @@ async fn usage_of_stripe(
     snapshot: &Snapshot,
     stripe: StripeRef<'_>,
 ) -> (Option<u64>, Option<u64>) {
-    let mut members = stripe.set.members.clone();
+    let place = stripe.id.place();
+    let (id, mut members) = (snapshot.id.on(place), stripe.set.members.clone());
     members.sort_by_key(|it| it.node != cluster.me.id);
-    for copy in members {
-        let query = SpaceQuery::Freed(
-            copy.disk,
-            deletion(catalogue, &[snapshot], stripe.id.place(), copy.disk),
-        );
-        if let freed @ Some(_) = ask(cluster, copy.node, copy.disk, query).await {
-            return (
-                freed,
-                ask(
-                    cluster,
-                    copy.node,
-                    copy.disk,
-                    SpaceQuery::Written(copy.disk, snapshot.id.on(stripe.id.place())),
-                )
-                .await,
-            );
+    for ReplicaMember { node, disk, .. } in members {
+        let query = SpaceQuery::Freed(disk, deletion(catalogue, &[snapshot], place, disk));
+        if let freed @ Some(_) = ask(cluster, node, disk, query).await {
+            return (freed, ask(cluster, node, disk, SpaceQuery::Written(disk, id)).await);
         }
     }
     // Release 0.5 understands only this request.
-    match cluster
-        .snapshot_request_any(
-            stripe,
-            &SnapshotRequest::Usage { snapshot: snapshot.id.on(stripe.id.place()) },
-        )
-        .await
-    {
+    match cluster.snapshot_request_any(stripe, &SnapshotRequest::Usage { snapshot: id }).await {
         Ok(SnapshotReply::Usage(bytes)) => (Some(bytes), None),
         _ => (None, None),
     }
@@ -127,10 +111,9 @@ fn select(catalogue: &Catalogue, names: &str) -> Result<Vec<Snapshot>, ErrorBody
             None => all.push(name.to_owned()),
             Some(range) => {
                 let prefix = format!("{}@", range.volume);
-                let listed = catalogue
-                    .snapshots_after(&prefix, "")
-                    .map(|it| status::snapshot(catalogue, it));
-                all.extend(range.select(listed.collect())?.into_iter().map(|it| it.id));
+                let listed = catalogue.snapshots_after(&prefix, "");
+                let listed = listed.map(|it| status::snapshot(catalogue, it)).collect();
+                all.extend(range.select(listed)?.into_iter().map(|it| it.id));
             }
         }
         if all.len() > SNAPSHOTS_MAX {
@@ -195,9 +178,8 @@ fn deletion(
             if ids.contains(&id) {
                 deletion.snapshots.push((stripe_of(volume), id.on(place)));
                 deletion.heads.extend(catalogue.snapshot_view_of(id).map(stripe_of));
-                deletion
-                    .origins
-                    .extend((!stays && catalogue.has_several_clones(id)).then_some(id.on(place)));
+                let is_released = !stays && catalogue.has_several_clones(id);
+                deletion.origins.extend(is_released.then_some(id.on(place)));
             } else if stage == SnapshotStage::Deleting {
                 deletion.earlier.push(id.on(place));
             }
@@ -210,7 +192,7 @@ async fn ask(cluster: &Cluster, node: NodeId, disk: DiskId, query: SpaceQuery) -
     let asked = Box::pin(cluster.query(node, PeerQuery::SharedSpace(query), MEASURE_MAX));
     let answer = timeout(MEASURE_MAX, unless_hung(cluster, node, disk, asked));
     let unreachable = async {
-        let mut retry = holdfast_cluster::runner::Retry::every(LIVENESS_INTERVAL).pausing_first();
+        let mut retry = Retry::every(LIVENESS_INTERVAL).pausing_first();
         while retry.next().await && cluster.summary(node).await.is_ok() {}
     };
     tokio::select! {
@@ -222,9 +204,6 @@ async fn ask(cluster: &Cluster, node: NodeId, disk: DiskId, query: SpaceQuery) -
     }
 }
 
-fn copies_at(
-    volume: &Volume,
-    place: StripePlace,
-) -> impl Iterator<Item = &holdfast_meta::ReplicaMember> {
+fn copies_at(volume: &Volume, place: StripePlace) -> impl Iterator<Item = &ReplicaMember> {
     volume.stripes.iter().filter(move |it| it.id.place() == place).flat_map(|it| it.set.all())
 }

@@ -4,7 +4,7 @@
 use super::{clones, current, find, status};
 use holdfast_api::types::{AttachVolume, ErrorBody, Expect, Reason};
 use holdfast_cluster::{Cluster, api::errors};
-use holdfast_meta::{Catalogue, CloneOrigin, Command, Snapshot, Volume, VolumeName};
+use holdfast_meta::{Catalogue, CloneOrigin, Command, Snapshot, Volume, VolumeName, VolumeRole};
 
 /// The snapshot and the volume that `name` refers to, if that is a snapshot without a view.
 fn without_view(catalogue: &Catalogue, name: &str) -> Option<(Snapshot, Volume)> {
@@ -42,7 +42,7 @@ pub fn placeholder(catalogue: &Catalogue, name: &str) -> Option<Volume> {
         name,
         size_bytes,
         attached: None,
-        role: holdfast_meta::VolumeRole::SnapshotView,
+        role: VolumeRole::SnapshotView,
         origin: Some(origin),
         ..source.reduced()
     })

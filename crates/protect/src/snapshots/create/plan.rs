@@ -5,7 +5,7 @@ use holdfast_api::types::ReplicaState;
 use holdfast_cluster::peer::NodeReport;
 use holdfast_meta::{
     Catalogue, Rejected, Snapshot, SnapshotLabel, SnapshotRejection, SnapshotStage, StripeRef,
-    Volume,
+    Volume, VolumeName,
 };
 use holdfast_types::{Epoch, NodeId, SnapshotId, VolumeId};
 use std::collections::BTreeSet;
@@ -56,6 +56,19 @@ fn existing<'a>(
     }
 }
 
+/// The refusal of a group whose snapshots do not fit together, if that must be known before any claim.
+/// The trash would give way to its first volumes in vain, and a release would end the claim that all
+/// snapshots of a volume share.
+pub(super) fn group_refusal(volumes: &[Volume]) -> Option<CreateError> {
+    let reserved = volumes.iter().filter(|it| it.has_reserved_space());
+    let names = Vec::from_iter(reserved.map(|it| it.name.as_str()));
+    (names.len() >= 2).then_some(CreateError::Reserved(format!(
+        "the available disks cannot reserve space for the snapshots of all the volumes {}; add disks, \
+         delete volumes or snapshots, or turn a reservation off",
+        names.join(", ")
+    )))
+}
+
 /// Refuses a snapshot of an attached volume whose engines cannot commit it.
 pub(super) fn check_engine(
     catalogue: &Catalogue,
@@ -102,10 +115,21 @@ pub(super) fn check_minimum(
 }
 
 /// A snapshot that the engine of `epoch` has to log.
+#[derive(Clone)]
 pub(super) struct Intent {
-    pub(super) snapshot: Snapshot,
+    pub(super) id: SnapshotId,
+    pub(super) label: Vec<u8>,
+    pub(super) volume: VolumeId,
+    pub(super) volume_name: VolumeName,
     pub(super) epoch: Epoch,
     pub(super) has_clients: bool,
+}
+
+impl Intent {
+    /// The snapshot on each further stripe, whose engine has logged it together with the first.
+    pub(super) fn further_stripes(&self) -> impl Iterator<Item = Self> {
+        self.id.stripes().skip(1).map(|id| Self { id, label: Vec::new(), ..self.clone() })
+    }
 }
 
 /// Returns `None` if a concurrent request has finished the snapshots, which it does for all at once.
@@ -119,7 +143,9 @@ pub(super) fn intents(
         let snapshot = snapshot.ok_or(SnapshotRejection::NoSnapshot(id))?;
         let SnapshotStage::Creating(epoch) = snapshot.stage else { return Ok(None) };
         let has_clients = catalogue.volume(snapshot.volume).is_some_and(|it| it.attached.is_some());
-        intents.push(Intent { snapshot: snapshot.clone(), epoch, has_clients });
+        let (volume, volume_name) = (snapshot.volume, snapshot.volume_name.clone());
+        let (id, label) = (snapshot.id, snapshot.label.to_bytes());
+        intents.push(Intent { id, label, volume, volume_name, epoch, has_clients });
     }
     Ok(Some(intents))
 }
@@ -168,5 +194,20 @@ mod tests {
             check_minimum(&catalogue, catalogue.volume(VOLUME).unwrap(), &silent).is_ok()
         };
         assert_eq!([2, 3].map(is_allowed), [true, false]);
+    }
+
+    #[test]
+    fn only_a_group_with_several_reservations_is_checked_as_a_whole() {
+        let plain =
+            holdfast_fixtures::one_volume().volume(holdfast_fixtures::VOLUME).unwrap().clone();
+        let mut reserved = plain.clone();
+        reserved.settings.reserve = true;
+        for (group, expected) in [
+            ([&plain, &plain], false),
+            ([&plain, &reserved], false),
+            ([&reserved, &reserved], true),
+        ] {
+            assert_eq!(group_refusal(&group.map(Volume::clone)).is_some(), expected);
+        }
     }
 }

@@ -92,12 +92,8 @@ pub(super) fn rank(
     }
     holders.sort_by_key(|it| {
         let is_tagged = rules.tags.is_subset(&catalogue.disk_tags(it.disk));
-        (
-            !is_tagged,
-            catalogue.is_leaving(it),
-            catalogue.fullness(it.disk),
-            Some(it.node) != wishes.near,
-        )
+        let is_near = Some(it.node) == wishes.near;
+        (!is_tagged, catalogue.is_leaving(it), catalogue.fullness(it.disk), !is_near)
     });
     Ok(holders)
 }
@@ -116,11 +112,10 @@ pub(super) fn place(
         let hangs = |holder: &ReplicaMember| {
             volume.voters().any(|it| it.node == holder.node && hung.contains(&it.disk.drive()))
         };
+        let is_usable = |it: &ReplicaMember| !hangs(it) && !catalogue.is_leaving(it);
         let usable = |disk: PartRef<'_>| {
             placement::accepts(catalogue, disk, false)
-                && holders
-                    .iter()
-                    .any(|it| it.disk == disk.id && !hangs(it) && !catalogue.is_leaving(it))
+                && holders.iter().any(|it| it.disk == disk.id && is_usable(it))
         };
         let request =
             PlacementRequest { replicas: count, size_bytes: volume.replica_bytes(), rules };

@@ -3,8 +3,9 @@
 use holdfast_api::types::{CreateVolume, VolumeSource};
 use holdfast_cluster::volume_settings::resolve;
 use holdfast_meta::{
-    Catalogue, CopyKind, FeatureLevel, MEMBERS_MAX, Rejected, SettingsPatch, Snapshot,
+    Catalogue, CopyKind, Creation, FeatureLevel, MEMBERS_MAX, Rejected, SettingsPatch, Snapshot,
     SnapshotRejection, Volume, VolumeName, VolumeSettings,
+    placement::{Need, PlacementRequest, Wishes},
 };
 use holdfast_volumes::creation::{
     Difference, Refusal, Request, check_placement, check_size, check_stripes, compare,
@@ -94,6 +95,15 @@ fn settings(
         check_placement(catalogue, source, &settings, size_bytes)?;
     }
     Ok(settings)
+}
+
+/// The room that a copying clone needs, which the rehearsal of `request` has described as `new`.
+pub(super) fn need_of_copy<'a>(new: &'a Creation, request: &Request) -> Need<'a> {
+    let (stripes, replicas) = (new.volume.id.stripe_count(), new.volume.members.len() as u8);
+    let size_bytes = new.volume.size_bytes.div_ceil(stripes.into());
+    let reserve = request.inherited.as_ref().is_some_and(|it| it.reserve);
+    let request = PlacementRequest { replicas, size_bytes, rules: &new.rules };
+    Need::Volume { request, stripes, wishes: Wishes { reserve, ..Wishes::default() } }
 }
 
 /// Checks that `held` is the requested clone, and returns the settings that it still lacks. Its source
