@@ -3,15 +3,15 @@
 //! [`iscsi_sessions`](super::iscsi_sessions).
 
 use crate::{
-    admission::{Admission, AdmissionControl, AdmissionPermit, ClientOrigin, RestrictedClient},
-    clients::ClientHost,
+    admission::{Admission, AdmissionControl, AdmissionPermit, RestrictedClient},
     nvme_controllers::AdmittedHosts,
     partition_check::SectorSizeMismatches,
     portals::Portals,
-    shard_exports::{self, ConnectionTarget as Slot},
+    shard_exports::{self, ConnectionTarget},
 };
 use futures_util::FutureExt as _;
 use holdfast_cluster::{
+    Cluster,
     peer::until_stopped,
     security::clients::{self, ClientCertificate},
 };
@@ -27,6 +27,7 @@ use holdfast_frontend::{
 use holdfast_io::net::{Address, DetachedStream, Listener, Stream};
 use holdfast_link::handshakes::{HandshakeLimiter, HandshakeSlot};
 use holdfast_local::IscsiConfig;
+use holdfast_types::StripeId;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::MissedTickBehavior};
 
@@ -70,12 +71,11 @@ impl Acceptor {
         nvme_hosts: AdmittedHosts,
         stopped: watch::Receiver<bool>,
     ) -> Self {
-        let handshakes = HandshakeLimiter::default();
         Self {
             control,
             portals,
             sector_mismatches,
-            handshakes,
+            handshakes: HandshakeLimiter::default(),
             io_timeout,
             iscsi,
             nvme_hosts,
@@ -99,30 +99,24 @@ impl Acceptor {
 
     pub async fn accept(self, listener: Listener, protocol: ClientProtocol) {
         loop {
-            tokio::select! {
+            let accepted = tokio::select! {
                 () = until_stopped(self.stopped.clone()) => return,
-                accepted = listener.accept() => match accepted {
-                    Ok((stream, peer)) => {
-                        // The slot is taken before the spawn, because tasks do not start in arrival
-                        // order.
-                        let slot = self.handshakes.enter();
-                        match protocol {
-                            ClientProtocol::Nbd => {
-                                tokio::spawn(self.clone().connection(stream, peer, slot, None).boxed());
-                            }
-                            ClientProtocol::Iscsi => {
-                                tokio::spawn(self.clone().serve_initiator(stream, peer, slot).boxed());
-                            }
-                            ClientProtocol::Nvme => {
-                                tokio::spawn(self.clone().serve_nvme(stream, peer, slot).boxed());
-                            }
-                        }
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, ?protocol, "cannot accept a connection");
-                        tokio::time::sleep(ACCEPT_RETRY).await;
-                    }
-                },
+                accepted = listener.accept() => accepted,
+            };
+            match accepted {
+                Ok((stream, peer)) => {
+                    // The slot is taken before the spawn, because tasks do not start in arrival order.
+                    let (slot, acceptor) = (self.handshakes.enter(), self.clone());
+                    tokio::spawn(match protocol {
+                        ClientProtocol::Nbd => acceptor.serve_nbd(stream, peer, slot, None).boxed(),
+                        ClientProtocol::Iscsi => acceptor.serve_iscsi(stream, peer, slot).boxed(),
+                        ClientProtocol::Nvme => acceptor.serve_nvme(stream, peer, slot).boxed(),
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, ?protocol, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_RETRY).await;
+                }
             }
         }
     }
@@ -135,31 +129,25 @@ impl Acceptor {
         client: RestrictedClient,
     ) {
         let slot = self.handshakes.enter();
-        self.connection(stream, Address::Tcp(from), slot, Some(client)).boxed().await;
+        self.serve_nbd(stream, Address::Tcp(from), slot, Some(client)).boxed().await;
     }
 
-    async fn connection(
+    async fn serve_nbd(
         self,
         mut stream: Stream,
         peer: Address,
         mut slot: HandshakeSlot,
         restricted: Option<RestrictedClient>,
     ) {
-        let is_restricted = restricted.is_some();
-        let limits = HandshakeLimits::default();
-
-        let machine = ClientHost::of(&stream, &peer);
-        let (gate, required) =
-            (&self.control.security.gate, clients::needs_tls(&self.control.security, &peer));
-        let is_local_peer = peer.is_local();
+        let (is_restricted, limits) = (restricted.is_some(), HandshakeLimits::default());
+        let security = &self.control.security;
+        let admission = Admission::new(&self.control, &slot, &stream, &peer).limited_to(restricted);
+        let (required, is_local_peer) = (clients::needs_tls(security, &peer), peer.is_local());
         let peer = peer.to_string();
-        let origin = ClientOrigin { address: peer.clone(), machine };
-        let admission =
-            Admission::new(self.control.clone(), slot.ticket(), origin).limited_to(restricted);
         let upgraded =
             |stream: &Stream| drop(admission.certificate.set(ClientCertificate::of(stream)));
-        let tls = match (gate.is_secure() && !is_restricted).then(|| gate.nbd_config()).transpose()
-        {
+        let offers_tls = security.gate.is_secure() && !is_restricted;
+        let tls = match offers_tls.then(|| security.gate.nbd_config()).transpose() {
             Ok(config) => config.map(|config| StartTls { config, required, upgraded: &upgraded }),
             Err(error) => return tracing::warn!(peer, %error, "cannot serve a connection"),
         };
@@ -178,7 +166,7 @@ impl Acceptor {
             }
             Err(end @ (HandshakeEnd::Tls(_) | HandshakeEnd::TlsRequired)) => {
                 let event = admission.audit_event("connect by NBD".to_owned());
-                return self.control.security.audit.refused(event, &end.to_string());
+                return security.audit.refused(event, &end.to_string());
             }
             Err(end) => {
                 return tracing::debug!(peer, %end, "NBD handshake ended without opening an export");
@@ -186,22 +174,18 @@ impl Acceptor {
         };
         let Some(permit) = admission.into_permit() else { return };
         if !is_local_peer && !stream.is_tls() {
-            self.control.security.exposure.track_unauthenticated(&peer, &stream);
+            security.exposure.track_unauthenticated(&peer, &stream);
         }
         if !is_restricted {
-            clients::watch(&self.control.security, &stream);
+            clients::watch(security, &stream);
         }
-        let socket = stream.detach();
+        let (socket, stripe) = (stream.detach(), permit.presence.stripe);
         let mismatches = self.sector_mismatches.clone();
-        let serving = self.control.cluster.shard.of_stripe(permit.presence.stripe).spawn(
-            move |shard| async move {
-                serve_here(&shard, &permit, socket, negotiated, &peer, &mismatches).await;
-                drop(permit);
-            },
-        );
-        if serving.await.is_err() {
-            tracing::debug!("the shard stopped before a connection reached it");
-        }
+        let serve = move |shard| async move {
+            serve_here(&shard, &permit, socket, negotiated, &peer, &mismatches).await;
+            drop(permit);
+        };
+        spawn_on_shard(&self.control.cluster, stripe, "connection", serve).await;
     }
 
     /// Closes every connection after its pending requests are answered. This waits at most
@@ -217,6 +201,18 @@ impl Acceptor {
         if tokio::time::timeout(CLOSE_MAX, closing).await.is_err() {
             tracing::warn!("dropping the connections of clients that did not read their replies");
         }
+    }
+}
+
+/// Moves a connection or a session, as `what` says, to the shard of `stripe`.
+pub(crate) async fn spawn_on_shard<F: Future<Output = ()> + 'static>(
+    cluster: &Cluster,
+    stripe: StripeId,
+    what: &str,
+    serve: impl FnOnce(Shard) -> F + Send + 'static,
+) {
+    if cluster.shard.of_stripe(stripe).spawn(serve).await.is_err() {
+        tracing::debug!("the shard stopped before a {what} reached it");
     }
 }
 
@@ -238,9 +234,9 @@ async fn serve_here(
     mismatches: &SectorSizeMismatches,
 ) {
     let volume = permit.volume;
-    let slot = shard_exports::nbd_target(volume)
+    let target = shard_exports::nbd_target(volume)
         .filter(|_| shard_exports::matches_attachment(volume, permit.attachment));
-    let Some(Slot { device, connections }) = slot else {
+    let Some(ConnectionTarget { device, connections }) = target else {
         return tracing::debug!(peer, %volume, "volume was detached during a handshake");
     };
     let (advertised, now) = (&negotiated.geometry, device.geometry());

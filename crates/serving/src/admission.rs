@@ -15,7 +15,8 @@ use holdfast_cluster::{
     security::{Security, clients::ClientCertificate},
 };
 use holdfast_frontend::{ClientRefusal, Export, Exports};
-use holdfast_link::handshakes::HandshakeTicket;
+use holdfast_io::net::{Address, Stream};
+use holdfast_link::handshakes::{HandshakeSlot, HandshakeTicket};
 use holdfast_meta::{Catalogue, Volume, VolumeName};
 use holdfast_trust::TrustError;
 use holdfast_types::{AttachmentNo, VolumeId, advice};
@@ -73,14 +74,6 @@ pub(crate) struct AdmissionPermit {
     pub(crate) presence: ConnectionGuard,
 }
 
-/// Where a client connects from.
-#[derive(Clone, Debug)]
-pub(crate) struct ClientOrigin {
-    /// The peer address, formatted for the log.
-    pub(crate) address: String,
-    pub(crate) machine: ClientHost,
-}
-
 /// A restricted node, and the only volume that its connection may open.
 pub struct RestrictedClient {
     pub node: String,
@@ -100,7 +93,9 @@ struct ResolvedExport {
 pub(crate) struct Admission {
     control: AdmissionControl,
     ticket: HandshakeTicket,
-    peer: ClientOrigin,
+    /// The peer address, formatted for the log.
+    peer: String,
+    machine: ClientHost,
     decided: Mutex<AdmissionState>,
     /// The client's certificate, which is set after the TLS handshake.
     pub(crate) certificate: OnceLock<ClientCertificate>,
@@ -120,14 +115,16 @@ struct AdmissionState {
 
 impl Admission {
     pub(crate) fn new(
-        control: AdmissionControl,
-        ticket: HandshakeTicket,
-        peer: ClientOrigin,
+        control: &AdmissionControl,
+        slot: &HandshakeSlot,
+        stream: &Stream,
+        peer: &Address,
     ) -> Self {
         Self {
-            control,
-            ticket,
-            peer,
+            control: control.clone(),
+            ticket: slot.ticket(),
+            peer: peer.to_string(),
+            machine: ClientHost::of(stream, peer),
             decided: Mutex::default(),
             certificate: OnceLock::new(),
             names_attachment: false,
@@ -158,14 +155,14 @@ impl Admission {
     /// Builds an audit event for an action of this client.
     pub(crate) fn audit_event(&self, what: String) -> AuditEvent {
         let cluster = &self.control.cluster;
-        let who = self
-            .certificate
-            .get()
-            .map(|it| it.owner(cluster.catalogue().grants(), cluster.clock.read().reached_s()));
-        let who = who.or_else(|| self.restricted.as_ref().map(|it| format!("node {}", it.node)));
+        let owner = |it: &ClientCertificate| {
+            it.owner(cluster.catalogue().grants(), cluster.clock.read().reached_s())
+        };
+        let node = || self.restricted.as_ref().map(|it| format!("node {}", it.node));
+        let who = self.certificate.get().map(owner).or_else(node);
         AuditEvent {
             who: who.unwrap_or_else(|| "anybody".to_owned()),
-            from: self.peer.address.clone(),
+            from: self.peer.clone(),
             what,
         }
     }
@@ -192,7 +189,7 @@ impl Admission {
         // meanwhile.
         let _aside = self.ticket.suspend_handshake();
         let (volume, by, export) = self.served(&export.name).await?;
-        let (presence, machines) = self.control.clients.enter(volume, self.peer.machine);
+        let (presence, machines) = self.control.clients.enter(volume, self.machine);
         if let Some(machines) = machines.filter(|_| !export.geometry.read_only) {
             let machines: Vec<String> = machines.iter().map(ToString::to_string).collect();
             tracing::warn!(
@@ -204,17 +201,16 @@ impl Admission {
         }
         if self.control.security.gate.is_secure() {
             let how = if export.geometry.read_only { ", read-only" } else { "" };
-            self.control
-                .security
-                .audit
-                .opened(self.audit_event(format!("open volume {}{how}", export.name)));
+            let event = self.audit_event(format!("open volume {}{how}", export.name));
+            self.control.security.audit.opened(event);
         }
         Ok((export, AdmissionPermit { volume, attachment: by, _slot: slot, presence }))
     }
 
     /// Waits until the volume is serving, and returns its export.
     async fn served(&self, name: &str) -> Result<(VolumeId, AttachmentNo, Export), Refusal> {
-        let mut changes = self.control.exports.changes();
+        let AdmissionControl { cluster, exports, failures, .. } = &self.control;
+        let mut changes = exports.changes();
         let until = Instant::now() + SERVED_WAIT;
         loop {
             changes.mark_unchanged();
@@ -222,19 +218,16 @@ impl Admission {
                 return Err(Refusal::NotFound(self.not_found_reason(name)));
             };
             let volume = here.volume.id;
-            let obstacle =
-                unavailability::reason(&self.control.cluster, &self.control.failures, volume)
-                    .await
-                    .map(|it| it.to_string());
-            let obstacle = match (obstacle, self.control.exports.get(volume, here.attachment)) {
+            let obstacle = unavailability::reason(cluster, failures, volume).await;
+            let obstacle = match (obstacle, exports.get(volume, here.attachment)) {
                 (None, Some(mut export)) => {
-                    export.geometry.read_only |= here.read_only
-                        || self.only_reads(&self.control.cluster.catalogue(), Some(volume))?;
+                    export.geometry.read_only |=
+                        here.read_only || self.only_reads(&cluster.catalogue(), Some(volume))?;
                     let by = here.asked.attachment.map_or(AttachmentNo::ZERO, |_| here.attachment);
                     return Ok((volume, by, Export { name: name.to_owned(), ..export }));
                 }
                 (None, None) => "is about to be served".to_owned(),
-                (Some(obstacle), _) => obstacle,
+                (Some(obstacle), _) => obstacle.to_string(),
             };
             if Instant::now() >= until {
                 return Err(Refusal::Unavailable { name: here.asked.name, obstacle });
@@ -260,21 +253,21 @@ impl Admission {
     /// Waits until the local catalogue knows the requested attachment or has passed a read barrier.
     /// Returns `false` on timeout.
     async fn sync_catalogue(&self, asked: &ExportSelector) -> bool {
-        let mut catalogues = self.control.cluster.meta.catalogue();
-        let refreshed =
-            catalogues.wait_for(|now| asked.look_up(now) != ExportLookup::AttachmentUnknown);
-        let all = async {
-            if self.control.cluster.meta.read_barrier(SERVED_WAIT).await.is_err() {
-                std::future::pending().await
-            }
-        };
+        let meta = &self.control.cluster.meta;
+        let mut catalogues = meta.catalogue();
+        let is_known = |now: &Arc<Catalogue>| asked.look_up(now) != ExportLookup::AttachmentUnknown;
         let either = async {
             tokio::select! {
-                _ = refreshed => {}
-                () = all => {}
+                _ = catalogues.wait_for(is_known) => {}
+                Ok(()) = meta.read_barrier(SERVED_WAIT) => {}
             }
         };
         timeout(SERVED_WAIT, either).await.is_ok()
+    }
+
+    /// Whether the catalogue refresh for the export `name` has succeeded, or `None` if there was none.
+    fn refreshed(&self, name: &str) -> Option<bool> {
+        self.decided.lock().refreshed.as_ref().filter(|it| it.0 == name).map(|it| it.1)
     }
 
     /// Explains why the attachment number that a client requested is not valid.
@@ -313,13 +306,9 @@ impl Exports for Admission {
     /// Lists exports from the catalogue, which a restarted node has before it serves any volume.
     fn list(&self) -> Vec<Export> {
         let catalogue = self.control.cluster.catalogue();
-        let here = catalogue
-            .volumes_on(self.control.cluster.me.id)
-            .filter(|volume| !self.needs_number(volume))
-            .filter_map(|volume| {
-                Some(exports::export(volume, self.is_read_only(&catalogue, volume)?))
-            });
-        let mut all: Vec<_> = here.collect();
+        let export = |volume| Some(exports::export(volume, self.is_read_only(&catalogue, volume)?));
+        let here = catalogue.volumes_on(self.control.cluster.me.id);
+        let mut all = Vec::from_iter(here.filter(|it| !self.needs_number(it)).filter_map(export));
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
     }
@@ -341,20 +330,17 @@ impl Exports for Admission {
         }
         let catalogue = self.control.cluster.catalogue();
         let volume = ExportSelector::parse(name).and_then(|asked| catalogue.by_name(&asked.name));
-        let refused = |why: &String| {
-            self.control
-                .security
-                .audit
-                .refused(self.audit_event(format!("open volume {name}")), why)
-        };
-        let permitted = self.only_reads(&catalogue, volume.map(|it| it.id));
-        permitted.map(drop).map_err(String::from).inspect_err(refused).map_err(ClientRefusal)
+        let Err(error) = self.only_reads(&catalogue, volume.map(|it| it.id)) else { return Ok(()) };
+        let (event, reason) =
+            (self.audit_event(format!("open volume {name}")), String::from(error));
+        self.control.security.audit.refused(event, &reason);
+        Err(ClientRefusal(reason))
     }
 
     fn may_be_stale(&self, name: &str) -> bool {
         let Some(asked) = ExportSelector::parse(name) else { return false };
         asked.look_up(&self.control.cluster.catalogue()) == ExportLookup::AttachmentUnknown
-            && self.decided.lock().refreshed.as_ref().is_none_or(|(refreshed, _)| refreshed != name)
+            && self.refreshed(name).is_none()
     }
 
     fn refresh<'a>(&'a self, name: &'a str) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
@@ -372,19 +358,13 @@ impl Exports for Admission {
                  exactly one volume"
                 .to_owned();
         }
-        let catalogue = self.control.cluster.catalogue();
+        let cluster = &self.control.cluster;
+        let (catalogue, me) = (cluster.catalogue(), &cluster.me.name);
         let asked = ExportSelector::parse(name);
         let lookup = asked.as_ref().map(|asked| (asked, asked.look_up(&catalogue)));
         let volume = match lookup {
             Some((_, ExportLookup::Valid(volume))) => volume,
-            Some((_, ExportLookup::AttachmentUnknown))
-                if !self
-                    .decided
-                    .lock()
-                    .refreshed
-                    .as_ref()
-                    .is_some_and(|(refreshed, sure)| refreshed == name && *sure) =>
-            {
+            Some((_, ExportLookup::AttachmentUnknown)) if self.refreshed(name) != Some(true) => {
                 return format!(
                     "volume {name} is not in this node's catalogue, and the metadata group does \
                      not answer; try again"
@@ -398,22 +378,21 @@ impl Exports for Admission {
             }
         };
         let Some(attached) = volume.attached else {
-            let me = &self.control.cluster.me.name;
             return format!(
                 "volume {name} is attached to no node; run `{attach}` to serve it here",
                 attach = advice::attach(&name, &me, &volume.shown_id(), &None)
             );
         };
         if self.needs_number(volume) {
-            let (me, number) = (&self.control.cluster.me.name, catalogue.attachment_no(volume.id));
+            let number = catalogue.attachment_no(volume.id);
             return format!(
                 "this node is only an NVMe path of volume {name}; request the export \
                  {name}@{number}, or run `{relay}`",
                 relay = advice::relay(&name, &me, &volume.shown_id(), &volume.current_attachment())
             );
         }
-        let node = name_of(&self.control.cluster, attached.node);
-        match self.control.cluster.nbd_uri(attached.node, volume.name.as_str()) {
+        let node = name_of(cluster, attached.node);
+        match cluster.nbd_uri(attached.node, volume.name.as_str()) {
             Some(uri) => format!("volume {name} is served by node {node}: connect to {uri}"),
             None => format!("volume {name} is served by node {node}, on its unix socket"),
         }
@@ -435,7 +414,7 @@ impl Exports for Admission {
                 }
                 Err(refusal) => {
                     let reason = refusal.to_string();
-                    tracing::info!(peer = self.peer.address, reason, "client refused");
+                    tracing::info!(peer = self.peer, reason, "client refused");
                     Err(ClientRefusal(reason))
                 }
             };

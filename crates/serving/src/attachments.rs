@@ -25,21 +25,21 @@ use holdfast_cluster::{
 };
 use holdfast_engine::{
     core::QosConfig,
-    runtime::{AttachError, DetachError, Shard, ShardGone},
+    runtime::{AttachError, AttachVolume, DetachError, Shard, ShardGone},
     shard::ReadZones,
 };
-use holdfast_meta::{Catalogue, LifecyclePhase, Volume};
+use holdfast_meta::{LifecyclePhase, Volume};
 use holdfast_protect::{
     backups::{
         Backups, EngineTransfers,
         restore_gate::{GateLink, RestoreGate},
     },
-    snapshots,
+    snapshots::{intents, local::LocalEngine},
 };
-use holdfast_reconcile::{AttachMode, DesiredAttachment, DesiredStripe, attach_spec};
+use holdfast_reconcile::{AttachMode, DesiredAttachment, DesiredStripe};
 use holdfast_types::{AttachmentNo, DiskId, Epoch, StripePlace, VolumeId};
 use plan::RunningEngine;
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{pin::pin, rc::Rc, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
 /// The initial backoff after a failed attach, which doubles with each failure.
@@ -109,14 +109,17 @@ impl AttachmentTask {
         self.failures.set_waiting(self.volume, None);
         let (cluster, touched) = (self.cluster.clone(), self.touched.clone());
         let (volume, epoch, access) = (self.volume, serving.volume.epoch, serving.access);
-        tokio::select! {
-            () = reservations::follow(&cluster, volume, Some(epoch), touched.clone()) => {}
-            () = snapshots::intents::follow(&cluster, volume, epoch, access, touched.clone()) => {}
-            () = transfers.run(touched.clone()) => {}
-            () = epoch::revoked(&cluster, volume, epoch, touched.clone()) => {}
-            () = serving::follow(self, serving) => {}
-        }
+        let has_stopped = tokio::select! {
+            () = reservations::follow(&cluster, volume, Some(epoch), touched.clone()) => false,
+            () = intents::follow(&cluster, volume, epoch, access, touched.clone()) => false,
+            () = transfers.run(touched.clone()) => false,
+            () = epoch::revoked(&cluster, volume, epoch, touched.clone()) => false,
+            has_stopped = serving::follow(self, serving) => has_stopped,
+        };
         self.exports.withdraw(volume);
+        if has_stopped {
+            self.report_stop(epoch).await;
+        }
     }
 
     fn note_failure(&self, failure: &AttachFailure) {
@@ -165,27 +168,18 @@ impl AttachmentTask {
             self.cluster.shard.assign(stripe, None).await;
         }
         loop {
-            let wanted = self.desired.borrow_and_update().clone();
-            let Some(AttachMode::Relay { engine, read_only, attachment }) =
-                wanted.map(|wanted| wanted.access)
-            else {
-                break;
-            };
+            let access = self.desired.borrow_and_update().as_ref().map(|wanted| wanted.access);
+            let Some(AttachMode::Relay { engine, read_only, attachment }) = access else { break };
             if attachment != relayed_attachment {
                 break;
             }
             let Some(volume) = self.cluster.volume(self.volume) else { break };
-            let export = exports::export(&volume, read_only);
-            if relay::relay_to(&self.cluster, volume.id, engine, export, relayed_attachment)
-                .await
-                .is_err()
-            {
-                return;
-            }
-            self.exports.publish(&volume, read_only, relayed_attachment);
-            let cluster = self.cluster.clone();
+            let geometry = exports::export(&volume, read_only).geometry;
+            let relayed = relay::relay_to(&self.cluster, volume.id, engine, geometry, attachment);
+            let Ok(()) = relayed.await else { return };
+            self.exports.publish(&volume, read_only, attachment);
             let changed = tokio::select! {
-                () = reservations::follow(&cluster, self.volume, None, self.touched.clone()) => return,
+                () = reservations::follow(&self.cluster, volume.id, None, self.touched.clone()) => return,
                 changed = self.desired.changed() => changed,
             };
             if changed.is_err() {
@@ -216,80 +210,71 @@ impl AttachmentTask {
         let has_data = for_clients || self.wait_for_transfer().await;
         let encryption = self.key.for_engine(&self.security, self.volume, has_data).await?;
         let Some(epoch) = self.acquire_epoch().await? else { return Ok(None) };
-        let cluster = self.cluster.clone();
-        // Wait until the local catalogue includes the new epoch. Until then, it may lack restore
-        // progress that the previous engine recorded.
-        let is_granted =
-            |it: &Arc<Catalogue>| it.volume(self.volume).is_none_or(|it| it.epoch >= epoch);
-        let catalogue = cluster
-            .meta
-            .catalogue()
-            .wait_for(is_granted)
-            .await
-            .map(|it| it.clone())
-            .unwrap_or_default();
-        let Some(held) = catalogue.volume(self.volume).filter(|it| it.epoch == epoch).cloned()
-        else {
+        // An earlier catalogue may lack restore progress that the previous engine recorded.
+        let catalogue = self.await_grant(epoch).await;
+        let Some(held) = catalogue.volume(self.volume).filter(|it| it.epoch == epoch) else {
             return Ok(None);
         };
-
-        let spec = |stripe| attach_spec(stripe, &catalogue, wanted.access, encryption.clone());
-        let mut specs: Vec<_> = held.stripes().map(spec).collect();
-        let read_only = specs[0].read_only;
-        specs.iter_mut().for_each(|spec| spec.read_only &= held.inflow().is_none());
-        for stripe in &wanted.stripes[1..] {
-            cluster.shard.assign(stripe.id, self.local_disk(stripe)).await;
-        }
-        let attaching = cluster.shard.attach_stripes(specs);
-        tokio::pin!(attaching);
-        let attached = loop {
-            tokio::select! {
-                attached = &mut attaching => break attached,
-                changed = self.desired.changed() => {
-                    let same = self.desired.borrow().as_ref().is_some_and(|now| now.continues(wanted));
-                    if changed.is_ok() && same {
-                        continue;
-                    }
-                    // An engine that is still recovering has no requests in flight.
-                    let _ = cluster.shard.stop_engine(self.volume).await;
-                    let _ = (&mut attaching).await;
-                    return Ok(None);
-                }
-            }
-        };
-        if let Err(AttachError::Stopped { reason, .. }) = &attached {
+        let (specs, read_only) = plan::engines(&catalogue, held, wanted.access, encryption);
+        let Some(started) = self.start_engines(wanted, specs).await else { return Ok(None) };
+        if let Err(AttachError::Stopped { reason, .. }) = &started {
             self.note_stop(reason);
-            if held.wrapped_key.is_none() && failure::is_about_encryption(reason) {
-                return Err(AttachFailure::KeyLost);
-            }
         }
-        attached?;
-        cluster.record_progress_soon();
-        // After a recovery, the replicas may hold an unfinished restore that the catalogue does not
-        // know. If so, record it and start over, so that no client reads incomplete data.
-        if held.snapshots_unchecked && cluster.catalogue().marks_inflows() {
-            let engine =
-                snapshots::local::LocalEngine { cluster: &cluster, volume: held.id, epoch };
-            // They may also hold a revert that has reached only some stripes.
-            engine.take_steps(engine.unfinished_revert().await?).await?;
-            if engine.reconcile_markers(&held, &engine.snapshots().await?).await? {
-                return Ok(None);
-            }
+        started.map_err(|error| AttachFailure::of_start(error, held))?;
+        self.cluster.record_progress_soon();
+        if plan::needs_check(&self.cluster.catalogue(), held) && self.check_recovered(held).await? {
+            return Ok(None);
         }
         tracing::info!(volume = %held.id, name = %held.name, %epoch, "volume attached");
         if for_clients {
-            cluster.events.record(format!("volume {}: is served here", held.name));
+            self.cluster.events.record(format!("volume {}: is served here", held.name));
         }
-        let (access, qos) = (wanted.access, (wanted.qos, wanted.read_zones.clone()));
+        let qos = (wanted.qos, wanted.read_zones.clone());
         self.set_qos(qos.clone()).await?;
-        let serving = RunningEngine::new(held.clone(), access, qos);
-        let transfers = self.backups.prepare(&held, has_data).await;
+        let serving = RunningEngine::new(held.clone(), wanted.access, qos);
+        let transfers = self.backups.prepare(held, has_data).await;
         if let Some(attachment) = wanted.access.attachment() {
-            reservations::sync_catalogue(&cluster, self.volume, epoch).await;
+            // An engine must not serve clients before this node knows all earlier reservations.
+            self.await_grant(epoch).await;
             self.open_to_clients(attachment, transfers.gate(), read_only).await?;
         }
         self.publish_export(&serving);
         Ok(Some((serving, transfers)))
+    }
+
+    /// Starts the engine of each stripe. Returns `None` if they are no longer `wanted`.
+    async fn start_engines(
+        &mut self,
+        wanted: &DesiredAttachment,
+        specs: Vec<AttachVolume>,
+    ) -> Option<Result<(), AttachError>> {
+        let shard = &self.cluster.shard;
+        for stripe in &wanted.stripes[1..] {
+            shard.assign(stripe.id, self.local_disk(stripe)).await;
+        }
+        let mut attaching = pin!(shard.attach_stripes(specs));
+        loop {
+            let changed = tokio::select! {
+                attached = &mut attaching => return Some(attached),
+                changed = self.desired.changed() => changed,
+            };
+            let same = self.desired.borrow().as_ref().is_some_and(|now| now.continues(wanted));
+            if changed.is_err() || !same {
+                // An engine that is still recovering has no requests in flight.
+                let _ = shard.stop_engine(self.volume).await;
+                let _ = attaching.await;
+                return None;
+            }
+        }
+    }
+
+    /// Returns whether the replicas hold an unfinished restore that the catalogue did not know. The
+    /// attach must then start over, so that no client reads incomplete data.
+    async fn check_recovered(&self, held: &Volume) -> Result<bool, AttachFailure> {
+        let engine = LocalEngine { cluster: &self.cluster, volume: held.id, epoch: held.epoch };
+        // They may also hold a revert that has reached only some stripes.
+        engine.take_steps(engine.unfinished_revert().await?).await?;
+        Ok(engine.reconcile_markers(held, &engine.snapshots().await?).await?)
     }
 
     async fn open_to_clients(
@@ -301,25 +286,20 @@ impl AttachmentTask {
         let (id, cluster, here) = (self.volume, &self.cluster, self.cluster.clone());
         let shared = shard_exports::shared(&cluster.shard, id).await?;
         let open = cluster.shard.each_with_clients(id, move |shard| async move {
-            if let Some(engine) = shard.device(id) {
-                reservations::refresh(&here, id);
-                let gated = |engine, stripe| -> Rc<dyn BlockDevice> {
-                    match gate.clone() {
-                        Some(link) => {
-                            Rc::new(RestoreGate::new(id, engine, stripe, link, read_only))
-                        }
-                        None => engine,
-                    }
-                };
-                let device = gated(engine, StripePlace { index: 0, count: 1 });
-                let stripes = match shard.stripe_devices(id) {
-                    Some(all) => {
-                        id.stripes().zip(all).map(|(id, it)| gated(it, id.place())).collect()
-                    }
-                    None => vec![device.clone()],
-                };
-                shard_exports::publish(id, (device, stripes), attachment, shared);
-            }
+            let Some(engine) = shard.device(id) else { return };
+            reservations::refresh(&here, id);
+            let gated = |engine, stripe| -> Rc<dyn BlockDevice> {
+                match gate.clone() {
+                    Some(link) => Rc::new(RestoreGate::new(id, engine, stripe, link, read_only)),
+                    None => engine,
+                }
+            };
+            let device = gated(engine, StripePlace { index: 0, count: 1 });
+            let stripes = match shard.stripe_devices(id) {
+                Some(all) => id.stripes().zip(all).map(|(id, it)| gated(it, id.place())).collect(),
+                None => vec![device.clone()],
+            };
+            shard_exports::publish(id, (device, stripes), attachment, shared);
         });
         open.await.map(drop)
     }
@@ -350,12 +330,11 @@ impl AttachmentTask {
     }
 
     async fn detach(&self) {
-        match self.cluster.shard.detach(self.volume).await {
+        let volume = self.volume;
+        match self.cluster.shard.detach(volume).await {
             Ok(()) => self.cluster.record_progress_soon(),
             Err(DetachError::NotAttached(_)) => {}
-            Err(error) => {
-                tracing::debug!(volume = %self.volume, %error, "cannot detach the volume")
-            }
+            Err(error) => tracing::debug!(%volume, %error, "cannot detach the volume"),
         }
     }
 }

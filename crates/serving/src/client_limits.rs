@@ -74,12 +74,8 @@ impl ClientLimits {
         .min_by_key(|(connections, _)| *connections)
         .unwrap_or((CONNECTIONS_MAX, LimitingResource::Nothing));
         let as_size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
-        Self {
-            connections: as_size(connections),
-            bound,
-            client_bytes: as_size(client_bytes),
-            memory,
-        }
+        let (connections, client_bytes) = (as_size(connections), as_size(client_bytes));
+        Self { connections, bound, client_bytes, memory }
     }
 
     /// The message for a client that is refused because all connections are in use.

@@ -21,16 +21,11 @@ pub enum ClientHost {
 impl ClientHost {
     /// Determines the host at the other end of `stream`.
     pub(crate) fn of(stream: &Stream, peer: &Address) -> Self {
-        match peer {
-            Address::Unix(_) => Self::Local,
-            Address::Tcp(peer) => {
-                let peer = peer.ip().to_canonical();
-                // A connection to one of the machine's own addresses has that address as its
-                // source.
-                let own = stream.local_ip().is_some_and(|own| own.to_canonical() == peer);
-                if own || peer.is_loopback() { Self::Local } else { Self::At(peer) }
-            }
-        }
+        let Address::Tcp(peer) = peer else { return Self::Local };
+        let peer = peer.ip().to_canonical();
+        // A connection to one of the machine's own addresses has that address as its source.
+        let own = stream.local_ip().is_some_and(|own| own.to_canonical() == peer);
+        if own || peer.is_loopback() { Self::Local } else { Self::At(peer) }
     }
 }
 
@@ -87,10 +82,8 @@ impl ClientRegistry {
     ) -> (ConnectionGuard, Option<Vec<ClientHost>>) {
         let mut volumes = self.0.lock();
         let VolumeClients { hosts: present, by_stripe } = volumes.entry(volume).or_default();
-        let stripe = volume
-            .stripes()
-            .min_by_key(|it| by_stripe.get(it).unwrap_or(&0))
-            .unwrap_or(volume.first_stripe());
+        let least_used = volume.stripes().min_by_key(|it| by_stripe.get(it).unwrap_or(&0));
+        let stripe = least_used.unwrap_or(volume.first_stripe());
         *by_stripe.entry(stripe).or_default() += 1;
         let presence = ConnectionGuard { clients: self.clone(), stripe, machine };
         if let Some(client) = present.iter_mut().find(|client| client.machine == machine) {
@@ -105,18 +98,15 @@ impl ClientRegistry {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        let mut volumes = self.clients.0.lock();
-        if let Some(VolumeClients { hosts: present, by_stripe }) =
-            volumes.get_mut(&self.stripe.volume())
-        {
-            by_stripe.entry(self.stripe).and_modify(|count| *count -= 1);
-            present.retain_mut(|client| {
-                client.connections -= usize::from(client.machine == self.machine);
-                client.connections > 0
-            });
-            if present.is_empty() {
-                volumes.remove(&self.stripe.volume());
-            }
+        let (mut volumes, volume) = (self.clients.0.lock(), self.stripe.volume());
+        let Some(VolumeClients { hosts, by_stripe }) = volumes.get_mut(&volume) else { return };
+        by_stripe.entry(self.stripe).and_modify(|count| *count -= 1);
+        hosts.retain_mut(|client| {
+            client.connections -= usize::from(client.machine == self.machine);
+            client.connections > 0
+        });
+        if hosts.is_empty() {
+            volumes.remove(&volume);
         }
     }
 }

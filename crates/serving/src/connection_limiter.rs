@@ -43,9 +43,7 @@ impl ConnectionLimiter {
     pub(crate) async fn enter(&self) -> Result<OwnedSemaphorePermit, LimitReached> {
         let entered = timeout(CONNECTION_WAIT, self.slots.clone().acquire_owned()).await;
         // The semaphore is never closed.
-        entered
-            .ok()
-            .and_then(Result::ok)
-            .ok_or_else(|| LimitReached(self.capacity.limit_reached_reason()))
+        let slot = entered.ok().and_then(Result::ok);
+        slot.ok_or_else(|| LimitReached(self.capacity.limit_reached_reason()))
     }
 }

@@ -8,6 +8,8 @@
 
 mod plan;
 
+pub(crate) use plan::is_attached_to;
+
 use crate::{exports::ExportList, relay, shard_exports};
 use holdfast_cluster::{
     Cluster, PROPOSE_MAX,
@@ -78,8 +80,27 @@ pub(crate) async fn hand_over(
     epoch: Epoch,
     to: NodeId,
 ) -> Result<Departure, HandoverError> {
-    let status = cluster.shard.status_of(Vec::new()).await?;
-    if !status.peers.iter().any(|peer| peer.node == to && peer.alive) {
+    check_target(cluster, volume, to).await?;
+    // New clients are admitted during the checks, which may take seconds.
+    exports.withdraw(volume);
+    let handed = match pause(cluster, volume).await {
+        Ok(()) => propose(cluster, volume, epoch, to).await,
+        Err(error) => Err(error),
+    };
+    if handed.is_err() {
+        let resume = move |_| async move { shard_exports::resume(volume) };
+        cluster.shard.each_with_clients(volume, resume).await?;
+    }
+    handed
+}
+
+/// Stops at the first obstacle, because each further question would wait for a node that is down.
+async fn check_target(
+    cluster: &Cluster,
+    volume: VolumeId,
+    to: NodeId,
+) -> Result<(), HandoverError> {
+    if !live_peers(cluster).await?.contains(&to) {
         return Err(HandoverError::TargetDown);
     }
     volume_keys::can_serve(cluster, to, volume).await?;
@@ -91,19 +112,18 @@ pub(crate) async fn hand_over(
     if cluster.lagging_among(vec![to]).await.contains(&to) {
         return Err(HandoverError::TargetLags);
     }
-    // New clients are admitted during the checks, which may take seconds.
-    exports.withdraw(volume);
-    let handed = match pause(cluster, volume).await {
-        Ok(()) => propose(cluster, volume, epoch, to).await,
-        Err(error) => Err(error),
-    };
-    if handed.is_err() {
-        let go_on = cluster
-            .shard
-            .each_with_clients(volume, move |_| async move { shard_exports::resume(volume) });
-        go_on.await?;
-    }
-    handed
+    Ok(())
+}
+
+/// The other nodes that renew their leases with this one.
+pub(crate) async fn live_peers(cluster: &Cluster) -> Result<Vec<NodeId>, ShardGone> {
+    let peers = cluster.shard.status_of(Vec::new()).await?.peers;
+    Ok(peers.iter().filter(|peer| peer.alive).map(|peer| peer.node).collect())
+}
+
+/// Whether the local catalogue shows the volume as attached to this node.
+pub(crate) fn is_attached_here(cluster: &Cluster, volume: VolumeId) -> bool {
+    is_attached_to(&cluster.catalogue(), volume, cluster.me.id)
 }
 
 /// Holds back new client requests, and waits for those in flight to complete.
@@ -119,11 +139,7 @@ pub(crate) async fn pause(cluster: &Cluster, volume: VolumeId) -> Result<(), Han
 /// Waits briefly for the old engine of a handover to stop and release its leases. If the new engine
 /// fenced it first, the new engine would have to wait for those leases to expire.
 pub(crate) async fn wait_for_release(cluster: &Cluster, volume: VolumeId) {
-    let mut nodes: BTreeSet<NodeId> = cluster.catalogue().relays(volume).collect();
-    // The previous engine of a restricted node leaves no relay behind.
-    if let Some(known) = cluster.volume(volume).filter(|it| !it.restricted_users.is_empty()) {
-        nodes.extend(known.copies().map(|copy| copy.node).filter(|node| *node != cluster.me.id));
-    }
+    let nodes = plan::former_hosts(&cluster.catalogue(), volume, cluster.me.id);
     let is_serving = AtomicBool::new(false);
     let gone = async {
         let mut poll = Retry::every(POLL_INTERVAL);
@@ -191,8 +207,7 @@ async fn observe_exits(
     catalogue: &Catalogue,
     leaving: &[&Volume],
 ) -> Option<Exits> {
-    let status = cluster.shard.status_of(Vec::new()).await.ok()?;
-    let peers: Vec<NodeId> = status.peers.iter().filter(|it| it.alive).map(|it| it.node).collect();
+    let peers = live_peers(cluster).await.ok()?;
     let (lagging, hosts) =
         tokio::join!(cluster.lagging_among(peers.clone()), cluster.engine_hosts(peers.clone()));
     let unfit = peers.iter().copied().filter(|it| hosts.unfit(*it).is_some()).collect();
@@ -213,8 +228,7 @@ async fn is_leaving(cluster: &Cluster, volume: VolumeId) -> bool {
     if catalogue.relays(volume).any(|node| node == cluster.me.id) {
         return relay::is_connected(cluster, volume).await != Some(true);
     }
-    let attached = catalogue.volume(volume).and_then(|now| now.attached);
-    match attached.is_some_and(|attached| attached.node == cluster.me.id) {
+    match is_attached_to(&catalogue, volume, cluster.me.id) {
         true => catalogue.moves_to(volume).is_some(),
         false => engine_serves(cluster, cluster.me.id, volume).await.is_some(),
     }
@@ -232,10 +246,7 @@ async fn propose(
     epoch: Epoch,
     to: NodeId,
 ) -> Result<Departure, HandoverError> {
-    let is_here = || {
-        let attached = cluster.volume(volume).and_then(|now| now.attached);
-        attached.is_some_and(|it| it.node == cluster.me.id)
-    };
+    let is_here = || is_attached_here(cluster, volume);
     let was_here = is_here();
     let is_pending = || is_here() && cluster.meta.status().leader.is_some();
     let proposal = Box::pin(cluster.propose(Command::HandOver { volume, epoch, to }));

@@ -2,9 +2,8 @@
 //! permanently to its volume's shard.
 
 use crate::{
-    acceptor::Acceptor,
-    admission::{Admission, ClientOrigin},
-    clients::ClientHost,
+    acceptor::{Acceptor, spawn_on_shard},
+    admission::Admission,
     portals, reservations, shard_exports,
 };
 use holdfast_cluster::peer::until_stopped;
@@ -101,30 +100,24 @@ impl Targets for InitiatorTargets {
                 "the cluster is secure: initiators beyond loopback need --iscsi-secrets".to_owned(),
             ));
         }
-        self.secrets
-            .as_deref()
-            .map(credentials)
-            .transpose()
-            .map_err(|it| ClientRefusal(it.to_string()))
+        let secrets = self.secrets.as_deref().map(credentials);
+        secrets.transpose().map_err(|it| ClientRefusal(it.to_string()))
     }
 }
 
 impl Acceptor {
     /// Runs an initiator's login, and hands its session to the volume's shard.
-    pub(crate) async fn serve_initiator(
+    pub(crate) async fn serve_iscsi(
         self,
         mut stream: Stream,
         peer: Address,
         mut slot: HandshakeSlot,
     ) {
-        let machine = ClientHost::of(&stream, &peer);
+        let admission = Admission::new(&self.control, &slot, &stream, &peer);
         let portal_ip = stream.local_ip();
         let is_unauthenticated = !peer.is_local() && self.iscsi.secrets.is_none();
         let lacks_secret = is_unauthenticated && self.control.security.gate.is_secure();
         let peer = peer.to_string();
-        let origin = ClientOrigin { address: peer.clone(), machine };
-
-        let admission = Admission::new(self.control.clone(), slot.ticket(), origin);
         let login = async {
             let visible = self.initiator_targets(admission, portal_ip, lacks_secret).await;
             let negotiated = iscsi::negotiate(&mut stream, &visible).await;
@@ -144,28 +137,23 @@ impl Acceptor {
             Err(end) => return tracing::debug!(peer, %end, "iSCSI login ended without a session"),
         };
         let Some(permit) = admission.into_permit() else { return };
-        let volume = permit.volume;
+        let (volume, stripe) = (permit.volume, permit.presence.stripe);
         if is_unauthenticated {
             self.control.security.exposure.track_unauthenticated(&peer, &stream);
         }
-        let socket = stream.detach();
+        let (socket, removable) = (stream.detach(), self.iscsi.removable);
         let (cluster, control) = (self.control.cluster.clone(), Handle::current());
-        let removable = self.iscsi.removable;
-        let serving = self.control.cluster.shard.of_stripe(permit.presence.stripe).spawn(
-            move |shard| async move {
-                let make = |target, port, shared| {
-                    let identity = UnitIdentity { volume, target, port, removable };
-                    let unit = Unit::sharing(identity, shard.pool(), shared);
-                    reservations::open(&cluster, control, volume, &unit);
-                    unit
-                };
-                serve_here(&shard, volume, socket, *negotiated, &peer, make).await;
-                drop(permit);
-            },
-        );
-        if serving.await.is_err() {
-            tracing::debug!("the shard stopped before a session reached it");
-        }
+        let serve = move |shard: Shard| async move {
+            let make = |target, port, shared| {
+                let identity = UnitIdentity { volume, target, port, removable };
+                let unit = Unit::sharing(identity, shard.pool(), shared);
+                reservations::open(&cluster, control, volume, &unit);
+                unit
+            };
+            serve_here(&shard, volume, socket, *negotiated, &peer, make).await;
+            drop(permit);
+        };
+        spawn_on_shard(&self.control.cluster, stripe, "session", serve).await;
     }
 
     async fn initiator_targets(
@@ -174,8 +162,7 @@ impl Acceptor {
         portal_ip: Option<IpAddr>,
         lacks_secret: bool,
     ) -> InitiatorTargets {
-        portals::refresh(&self.control.cluster, &self.portals, self.control.cluster.node_ids())
-            .await;
+        self.portals.refresh(&self.control.cluster).await;
         let (cluster, catalogue) = (&self.control.cluster, self.control.cluster.catalogue());
         let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
         let mut targets: Vec<Target> = attached

@@ -2,14 +2,15 @@
 //! controller then move to the volume's shard.
 
 use crate::{
-    acceptor::Acceptor,
-    admission::{Admission, AdmissionPermit, ClientOrigin},
-    clients::ClientHost,
+    acceptor::{Acceptor, spawn_on_shard},
+    admission::{Admission, AdmissionPermit},
+    handover::is_attached_here,
     nvme_paths::{self, PathState},
     portals, reservations,
     shard_exports::{self, ConnectionTarget},
 };
 use holdfast_cluster::{Cluster, peer::until_stopped};
+use holdfast_engine::runtime::Shard;
 use holdfast_frontend::{
     Exports as _,
     nvme::{
@@ -117,9 +118,7 @@ impl Subsystems for Directory<'_> {
 impl Acceptor {
     /// Serves one connection of an NVMe host, until it ends or has moved to a shard.
     pub(crate) async fn serve_nvme(self, stream: Stream, peer: Address, mut slot: HandshakeSlot) {
-        let origin =
-            ClientOrigin { address: peer.to_string(), machine: ClientHost::of(&stream, &peer) };
-        let admission = Admission::new(self.control.clone(), slot.ticket(), origin).for_nvme();
+        let admission = Admission::new(&self.control, &slot, &stream, &peer).for_nvme();
         tokio::select! {
             () = until_stopped(self.stopped.clone()) => {}
             () = slot.lost() => tracing::debug!(%peer, "dropping a slow NVMe handshake because other connections are waiting"),
@@ -165,30 +164,27 @@ impl Acceptor {
         };
         let (socket, volume, peer) = (stream.detach(), permit.volume, peer.to_string());
         let (cluster, control) = (self.control.cluster.clone(), Handle::current());
-        let serving = self.control.cluster.shard.of_stripe(permit.presence.stripe).spawn(
-            move |shard| async move {
-                let stream = match socket.attach() {
-                    Ok(stream) => stream,
-                    Err(error) => return tracing::warn!(peer, %error, "cannot serve a connection"),
-                };
-                let Some(path) = volume_path(cluster, control, subsystem, read_only) else {
-                    return nvme::refuse_as_busy(stream, &queue).await;
-                };
-                let reason = nvme::serve(stream, queue, slot, path, shard.pool()).await;
-                drop(permit);
-                match reason {
-                    ControllerEnd::Disconnected
-                    | ControllerEnd::Stopped
-                    | ControllerEnd::Closed(CloseReason::ByVolume) => {
-                        tracing::debug!(peer, host, %volume, %reason, "NVMe controller ended");
-                    }
-                    _ => tracing::warn!(peer, host, %volume, %reason, "NVMe controller terminated"),
+        let stripe = permit.presence.stripe;
+        let serve = move |shard: Shard| async move {
+            let stream = match socket.attach() {
+                Ok(stream) => stream,
+                Err(error) => return tracing::warn!(peer, %error, "cannot serve a connection"),
+            };
+            let Some(path) = volume_path(cluster, control, subsystem, read_only) else {
+                return nvme::refuse_as_busy(stream, &queue).await;
+            };
+            let reason = nvme::serve(stream, queue, slot, path, shard.pool()).await;
+            drop(permit);
+            match reason {
+                ControllerEnd::Disconnected
+                | ControllerEnd::Stopped
+                | ControllerEnd::Closed(CloseReason::ByVolume) => {
+                    tracing::debug!(peer, host, %volume, %reason, "NVMe controller ended");
                 }
-            },
-        );
-        if serving.await.is_err() {
-            tracing::debug!("the shard stopped before a connection reached it");
-        }
+                _ => tracing::warn!(peer, host, %volume, %reason, "NVMe controller terminated"),
+            }
+        };
+        spawn_on_shard(&self.control.cluster, stripe, "connection", serve).await;
     }
 
     /// Runs the handshake, and logs the reason if it fails.
@@ -219,7 +215,7 @@ impl Acceptor {
     /// Lists all paths. A node that listens on every address names the one that the host has used.
     async fn discovery_records(&self, local_ip: Option<IpAddr>) -> Vec<DiscoveryRecord> {
         let (cluster, me) = (&self.control.cluster, self.control.cluster.me.id);
-        portals::refresh(cluster, &self.portals, cluster.node_ids()).await;
+        self.portals.refresh(cluster).await;
         let catalogue = cluster.catalogue();
         let paths = |volume| nvme_paths::announced(&self.portals, me, &catalogue, volume);
         let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
@@ -272,9 +268,6 @@ fn volume_path(
     }
     let reservations = reservations::for_nvme(&cluster, control, volume);
     let ConnectionTarget { device, connections } = shard_exports::nbd_target(volume)?;
-    let is_optimized = Box::new(move || {
-        let attached = cluster.catalogue().volume(volume).and_then(|volume| volume.attached);
-        attached.is_some_and(|attached| attached.node == cluster.me.id)
-    });
+    let is_optimized = Box::new(move || is_attached_here(&cluster, volume));
     Some(VolumePath { subsystem, device, connections, reservations, read_only, is_optimized })
 }

@@ -4,6 +4,7 @@
 //! and across restarts. Each node reports its own portal address. The last reported address stays
 //! in use until the node reports another, even while the node is unreachable.
 
+use futures_util::future::join_all;
 use holdfast_cluster::{
     Cluster, NodeStates,
     peer::{PortalAddresses, StateRequest, Topic},
@@ -17,10 +18,9 @@ use holdfast_types::{NodeId, VolumeId};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
-use tokio::{task::JoinSet, time::Instant};
+use tokio::time::Instant;
 
 /// The naming authority of all targets (RFC 7143, §4.2.7.5), a domain that nobody can own. The
 /// cluster id that follows it makes the names unique.
@@ -69,6 +69,20 @@ impl Portals {
         }
     }
 
+    /// Fetches the portal addresses of the nodes that have no fresh cache entry.
+    pub(crate) async fn refresh(&self, cluster: &Cluster) {
+        let is_fresh =
+            |node| self.others.lock().get(&node).is_some_and(|it| it.at.elapsed() <= CACHE_TTL);
+        let mut nodes = cluster.node_ids();
+        nodes.retain(|node| *node != cluster.me.id && !is_fresh(*node));
+        let request = &StateRequest::of([Topic::Portals]);
+        let ask = |node| async move {
+            let state = cluster.state(node, request, QUERY_TIMEOUT).await;
+            self.record_answer(node, state.ok().and_then(|it| it.portals));
+        };
+        join_all(nodes.into_iter().map(ask)).await;
+    }
+
     /// Without an answer the last addresses stay, and the next query is delayed all the same.
     fn record_answer(&self, node: NodeId, answer: Option<PortalAddresses>) {
         let mut others = self.others.lock();
@@ -101,26 +115,6 @@ impl Portals {
         };
         (!address.is_empty()).then_some(address)
     }
-}
-
-/// Fetches the portal addresses of those `nodes` that have no fresh cache entry.
-pub(crate) async fn refresh(cluster: &Cluster, portals: &Arc<Portals>, mut nodes: Vec<NodeId>) {
-    let is_asked = |node: &NodeId| {
-        let others = portals.others.lock();
-        *node != cluster.me.id
-            && others.get(node).is_none_or(|cached| cached.at.elapsed() > CACHE_TTL)
-    };
-    nodes.retain(is_asked);
-    let mut asked = JoinSet::new();
-    for node in nodes {
-        let (cluster, portals) = (cluster.clone(), portals.clone());
-        asked.spawn(async move {
-            let state =
-                cluster.state(node, &StateRequest::of([Topic::Portals]), QUERY_TIMEOUT).await;
-            portals.record_answer(node, state.ok().and_then(|it| it.portals));
-        });
-    }
-    while asked.join_next().await.is_some() {}
 }
 
 /// The nodes that `me` announces for a volume, the engine's first. Readers and writable nodes never announce each

@@ -6,7 +6,8 @@
 mod uplink;
 
 use crate::{
-    connection_limiter::ConnectionLimiter, exports::ExportList, reservations, shard_exports,
+    acceptor::spawn_on_shard, connection_limiter::ConnectionLimiter, exports::ExportList,
+    handover::is_attached_to, reservations, shard_exports,
 };
 use holdfast_block::{ArrivalOrder, BlockDevice, ClientIdentity, Geometry, StripedDevice, channel};
 use holdfast_cluster::{
@@ -64,6 +65,15 @@ enum RelayError {
     Io(#[from] std::io::Error),
 }
 
+/// Where the relays of an attachment forward its requests.
+#[derive(Clone)]
+struct Route {
+    router: Router,
+    me: NodeId,
+    engine: NodeId,
+    attachment: AttachmentNo,
+}
+
 /// A relay of this node.
 struct ActiveRelay {
     relay: Rc<Relay>,
@@ -87,43 +97,30 @@ pub(crate) async fn relay_to(
     cluster: &Cluster,
     id: VolumeId,
     engine: NodeId,
-    export: Export,
+    geometry: Geometry,
     attachment: AttachmentNo,
 ) -> Result<(), ShardGone> {
-    let (me, geometry, router) = (cluster.me.id, export.geometry, cluster.router());
+    let route = Route { router: cluster.router(), me: cluster.me.id, engine, attachment };
     let shared = shard_exports::shared(&cluster.shard, id).await?;
     if !id.is_striped() {
         let begin = move |shard| async move {
-            if let Some(relay) = start_or_redirect(
-                shard,
-                router,
-                (me, engine),
-                (id.first_stripe(), attachment),
-                geometry,
-            ) {
+            if let Some(relay) = start_or_redirect(shard, route, id.first_stripe(), geometry) {
                 shard_exports::publish(id, (relay, Vec::new()), attachment, shared);
             }
         };
         return cluster.shard.of_volume(id).run(begin).await;
     }
-    let (mut by_shard, mut is_new) =
-        (Vec::from_iter(cluster.shard.all().iter().map(|_| Vec::new())), false);
+    let mut by_shard = Vec::from_iter(cluster.shard.all().iter().map(|_| Vec::new()));
+    let mut is_new = false;
     for stripe in id.stripes() {
         // A shard reaches even its own relay through a channel, because a completion may submit another request.
         let (clients, servers): (Vec<_>, Vec<_>) = by_shard.iter().map(|_| channel()).unzip();
         by_shard.iter_mut().zip(clients).for_each(|(ends, end)| ends.push(end));
-        let (geometry, router) = (geometry.clone(), router.clone());
+        let (geometry, route) = (geometry.clone(), route.clone());
         let begin = move |shard: Shard| async move {
-            let relay = start_or_redirect(
-                shard.clone(),
-                router,
-                (me, engine),
-                (stripe, attachment),
-                geometry,
-            );
-            relay.map(|relay| {
-                servers.into_iter().for_each(|end| shard.serve_device(end, relay.clone()))
-            })
+            let relay = start_or_redirect(shard.clone(), route, stripe, geometry)?;
+            servers.into_iter().for_each(|end| shard.serve_device(end, relay.clone()));
+            Some(())
         };
         is_new = cluster.shard.of_stripe(stripe).run(begin).await?.is_some();
     }
@@ -131,10 +128,8 @@ pub(crate) async fn relay_to(
         let (geometry, shared) = (geometry.clone(), shared.clone());
         let publish = move |shard: Shard| async move {
             if is_new {
-                let stripes = ends
-                    .into_iter()
-                    .map(|end| shard.remote_device(end, geometry.clone()))
-                    .collect();
+                let remote = |end| shard.remote_device(end, geometry.clone());
+                let stripes = ends.into_iter().map(remote).collect();
                 let device = Rc::new(StripedDevice::new(stripes, geometry));
                 STRIPED.with_borrow_mut(|all| {
                     all.retain(|_, it| it.strong_count() > 0);
@@ -153,13 +148,12 @@ pub(crate) async fn relay_to(
 /// Returns the relay of a stripe if it is new.
 fn start_or_redirect(
     shard: Shard,
-    router: Router,
-    (me, engine): (NodeId, NodeId),
-    (id, attachment): (StripeId, AttachmentNo),
+    Route { router, me, engine, attachment }: Route,
+    stripe: StripeId,
     geometry: Geometry,
 ) -> Option<Rc<dyn BlockDevice>> {
     let known = ACTIVE_RELAYS.with_borrow(|all| {
-        let active = all.get(&id).filter(|active| active.attachment == attachment)?;
+        let active = all.get(&stripe).filter(|active| active.attachment == attachment)?;
         active.relay.set_geometry(geometry.clone());
         Some((active.relay.clone(), active.uplink.clone()))
     });
@@ -171,10 +165,10 @@ fn start_or_redirect(
     let uplink = Uplink::new(router, engine);
     let ((_offered, withdrawn), device) = (oneshot::channel(), relay.clone());
     let active = ActiveRelay { relay: relay.clone(), attachment, uplink: uplink.clone(), _offered };
-    ACTIVE_RELAYS.with_borrow_mut(|all| all.insert(id, active));
+    ACTIVE_RELAYS.with_borrow_mut(|all| all.insert(stripe, active));
     spawn_local(async move {
         let watcher = spawn_local(uplink.clone().watch(Rc::downgrade(&relay)));
-        let connect = || connect(shard.clone(), me, uplink.clone(), (id, attachment));
+        let connect = || connect(shard.clone(), me, uplink.clone(), (stripe, attachment));
         tokio::select! {
             () = relay.run(connect) => {}
             () = unused(&relay, withdrawn) => {}
@@ -286,15 +280,10 @@ pub async fn admit(
     let RelayOrigin { node: from, attachment, fence } = origin;
     let export = match served_here(cluster, exports, from, stripe.volume()).await {
         Ok(export) => export,
-        Err(error) => {
-            let reason = error.to_string();
-            // The peer may disconnect without reading the reason.
-            let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
-            return;
-        }
+        Err(error) => return refuse(&mut stream, error.to_string()).await,
     };
     let (me, socket, connections) = (cluster.me.id, stream.detach(), connections.clone());
-    let serving = cluster.shard.of_stripe(stripe).spawn(move |shard| async move {
+    let serve = move |shard: Shard| async move {
         let mut stream = match socket.attach() {
             Ok(stream) => stream,
             Err(error) => return tracing::warn!(node = %from, %error, "cannot serve a relay"),
@@ -303,18 +292,12 @@ pub async fn admit(
             // The relay might forward I/O that a newer reservation forbids. It reconnects once it
             // has applied the change.
             let reason = "the volume's reservations have changed".to_owned();
-            let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
-            return;
+            return refuse(&mut stream, reason).await;
         }
         if !shard_exports::matches_attachment(stripe.volume(), attachment) {
             // The relay's clients belong to an earlier attachment, or to a later one that this node
             // has not applied yet.
-            let _ = greeting::welcome(
-                &mut stream,
-                Welcome::Refused { reason: RelayError::AttachmentEnded.to_string() },
-            )
-            .await;
-            return;
+            return refuse(&mut stream, RelayError::AttachmentEnded.to_string()).await;
         }
         let Some(target) = shard_exports::relay_target(stripe, from) else { return };
         // The slot is taken after closing the node's previous connection, which held one too.
@@ -323,8 +306,7 @@ pub async fn admit(
             Err(error) => {
                 let reason = error.to_string();
                 tracing::warn!(node = %from, reason, "relay refused");
-                let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
-                return;
+                return refuse(&mut stream, reason).await;
             }
         };
         if greeting::welcome(&mut stream, Welcome::Accepted { node: me }).await.is_err() {
@@ -335,10 +317,13 @@ pub async fn admit(
         let end =
             nbd::serve(stream, negotiated, target.device, &target.connections, shard.pool()).await;
         tracing::debug!(volume = %stripe, node = %from, ?end, "relay disconnected");
-    });
-    if serving.await.is_err() {
-        tracing::debug!("the shard stopped before a connection reached it");
-    }
+    };
+    spawn_on_shard(cluster, stripe, "connection", serve).await;
+}
+
+async fn refuse(stream: &mut Stream, reason: String) {
+    // The peer may disconnect without reading the reason.
+    let _ = greeting::welcome(stream, Welcome::Refused { reason }).await;
 }
 
 /// Waits until the volume's engine serves here and the catalogue lists `from` as a relay.
@@ -353,22 +338,15 @@ async fn served_here(
     loop {
         changes.mark_unchanged();
         let catalogue = cluster.catalogue();
-        let attached = catalogue.volume(volume).and_then(|known| known.attached);
-        let here = attached.is_some_and(|attached| attached.node == cluster.me.id);
-        let relays = catalogue.relays(volume).any(|node| node == from);
-        if here
-            && relays
-            && let Some(export) = exports.get(volume, catalogue.attachment_no(volume))
-        {
-            return Ok(export);
-        }
-        if Instant::now() >= until {
-            let reason = match here {
-                true if relays => RelayError::NotServed,
-                true => RelayError::NotARelay,
-                false => RelayError::AttachedElsewhere,
-            };
-            return Err(reason);
+        let export = if !is_attached_to(&catalogue, volume, cluster.me.id) {
+            Err(RelayError::AttachedElsewhere)
+        } else if !catalogue.relays(volume).any(|node| node == from) {
+            Err(RelayError::NotARelay)
+        } else {
+            exports.get(volume, catalogue.attachment_no(volume)).ok_or(RelayError::NotServed)
+        };
+        if export.is_ok() || Instant::now() >= until {
+            return export;
         }
         // The loop checks again after either a change or a timeout.
         let _ = timeout(POLL_INTERVAL, changes.changed()).await;

@@ -29,7 +29,7 @@ use std::{
     future::poll_fn,
     rc::{Rc, Weak},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::{runtime::Handle, sync::watch, task::spawn_local, time::timeout};
 
@@ -53,6 +53,11 @@ std::thread_local! {
     static VOLUME_RESERVATIONS: RefCell<BTreeMap<VolumeId, VolumeReservations>> = const { RefCell::new(BTreeMap::new()) };
 }
 
+/// Applies `f` to the calling shard's state of a volume, which it creates if necessary.
+fn with_state<T>(volume: VolumeId, f: impl FnOnce(&mut VolumeReservations) -> T) -> T {
+    VOLUME_RESERVATIONS.with_borrow_mut(|all| f(all.entry(volume).or_default()))
+}
+
 /// The fence number that a relay may claim, because no client on any shard can still violate it.
 pub(crate) fn node_fence(volume: VolumeId) -> u64 {
     VOLUME_RESERVATIONS.with_borrow(|all| all.get(&volume).map_or(0, |known| known.node_fence))
@@ -72,11 +77,8 @@ async fn refresh_all(
     };
     let fence =
         cluster.shard.each_with_clients(volume, apply).await?.into_iter().min().unwrap_or(0);
-    let raise =
-        move |known: &mut VolumeReservations| known.node_fence = known.node_fence.max(fence);
-    let announce = move |_| async move {
-        VOLUME_RESERVATIONS.with_borrow_mut(|all| raise(all.entry(volume).or_default()))
-    };
+    let announce =
+        move |_| async move { with_state(volume, |it| it.node_fence = it.node_fence.max(fence)) };
     cluster.shard.each_with_clients(volume, announce).await.map(|_| fence)
 }
 
@@ -90,8 +92,7 @@ pub(crate) fn fence(volume: VolumeId) -> u64 {
 pub(crate) fn refresh(cluster: &Cluster, volume: VolumeId) -> u64 {
     let catalogue = cluster.catalogue();
     let now = catalogue.reservations(volume);
-    let (table, unit) = VOLUME_RESERVATIONS.with_borrow_mut(|all| {
-        let known = all.entry(volume).or_default();
+    let (table, unit) = with_state(volume, |known| {
         if *known.table != *now {
             known.table = Arc::new(now.clone());
         }
@@ -123,8 +124,7 @@ pub(crate) fn forget_if_unused(volume: VolumeId) {
 
 /// Registers a volume's logical unit at the first login. Call it on the volume's shard.
 pub(crate) fn open(cluster: &Cluster, control: Handle, volume: VolumeId, unit: &Rc<Unit>) {
-    VOLUME_RESERVATIONS
-        .with_borrow_mut(|all| all.entry(volume).or_default().unit = Rc::downgrade(unit));
+    with_state(volume, |known| known.unit = Rc::downgrade(unit));
     unit.set_registry(Rc::new(ReservationProposer { cluster: cluster.clone(), control, volume }));
     refresh(cluster, volume);
 }
@@ -136,10 +136,9 @@ pub(crate) fn for_nvme(
     volume: VolumeId,
 ) -> Rc<SharedReservations> {
     let proposer = Box::new(ReservationProposer { cluster: cluster.clone(), control, volume });
-    let shared = VOLUME_RESERVATIONS.with_borrow_mut(|all| {
-        let known = &mut all.entry(volume).or_default().nvme;
-        let shared = known.upgrade().unwrap_or_else(|| Rc::new(SharedReservations::new(proposer)));
-        *known = Rc::downgrade(&shared);
+    let shared = with_state(volume, |VolumeReservations { nvme, .. }| {
+        let shared = nvme.upgrade().unwrap_or_else(|| Rc::new(SharedReservations::new(proposer)));
+        *nvme = Rc::downgrade(&shared);
         shared
     });
     refresh(cluster, volume);
@@ -197,11 +196,8 @@ async fn decide(
     // does not depend on that, so a path that does not answer is left to catch up later.
     let paths = cluster.volume(volume).map(|it| portals::serving(&it, cluster.me.id));
     let others = paths.into_iter().flatten().filter(|node| *node != cluster.me.id);
-    let told =
-        join_all(others.map(|node| {
-            cluster.query(node, PeerQuery::RefreshReservations { volume }, REPORT_MAX)
-        }));
-    tokio::join!(catch_up(&cluster, volume, fence), told).0
+    let tell = |node| cluster.query(node, PeerQuery::RefreshReservations { volume }, REPORT_MAX);
+    tokio::join!(catch_up(&cluster, volume, fence), join_all(others.map(tell))).0
 }
 
 /// Applies the latest reservations on this node, once the engine enforces those up to `fence`.
@@ -218,7 +214,6 @@ pub async fn catch_up(
         tracing::warn!(%volume, "the volume's engine did not enforce a reservation in time");
         return Err(DecisionError::Unavailable);
     }
-
     refresh_all(cluster, volume, drop).await.map_err(|_| DecisionError::Unavailable)?;
     Ok(())
 }
@@ -243,14 +238,6 @@ async fn reserve(
             Err(DecisionError::Unavailable)
         }
     }
-}
-
-/// Waits until the local catalogue includes the grant of `epoch`, and thus all earlier
-/// reservations. An engine must not serve clients before then.
-pub(crate) async fn sync_catalogue(cluster: &Cluster, volume: VolumeId, epoch: Epoch) {
-    let knows = |held: &holdfast_meta::Volume| held.epoch >= epoch;
-    // The sender lives as long as the group.
-    let _ = cluster.meta.catalogue().wait_for(|now| now.volume(volume).is_none_or(knows)).await;
 }
 
 /// Follows the catalogue while a volume is served here. `engine` is the epoch of its engine, if that is here.
@@ -285,10 +272,8 @@ impl Controller for Enforcer<'_> {
         let Self { cluster, volume, .. } = *self;
         let now = {
             let catalogue = cluster.catalogue();
-            (
-                catalogue.reservations(volume).clone(),
-                portals::paths(&catalogue, volume, cluster.me.id),
-            )
+            let paths = portals::paths(&catalogue, volume, cluster.me.id);
+            (catalogue.reservations(volume).clone(), paths)
         };
         let fence = now.0.fence;
         if self.applied.as_ref() != Some(&now) {
@@ -332,10 +317,9 @@ async fn enforce(cluster: &Cluster, volume: VolumeId, epoch: Epoch) -> Option<u6
 /// unstarted requests of closed sessions before it handles an identification, which reaches every stripe.
 async fn drain_in_flight(device: &Rc<dyn BlockDevice>) -> bool {
     let session = device.open();
-    let arrived = std::time::Instant::now();
-    let context = Context::new(arrived, None);
-    device
-        .submit(&session, Request { tag: 0, context, op: Op::Identify(ClientIdentity::random()) });
+    let (context, op) =
+        (Context::new(Instant::now(), None), Op::Identify(ClientIdentity::random()));
+    device.submit(&session, Request { tag: 0, context, op });
     poll_fn(|cx| session.poll_ready(cx)).await;
     let is_drained = session.try_next().is_some_and(|answer| answer.result.is_ok());
     session.close();

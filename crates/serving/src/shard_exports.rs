@@ -38,7 +38,7 @@ struct ShardExports {
 struct ShardExport {
     /// The attachment under which clients are served, or zero if it is unnumbered.
     attachment: AttachmentNo,
-    device: Option<Rc<dyn BlockDevice>>,
+    device: Rc<dyn BlockDevice>,
     clients: Connections,
     shared: SharedExport,
     /// The logical unit, which is created when the first initiator logs in.
@@ -61,6 +61,15 @@ pub(crate) struct SharedExport {
 pub(crate) struct ConnectionTarget {
     pub(crate) device: Rc<dyn BlockDevice>,
     pub(crate) connections: Connections,
+}
+
+/// Applies `f` to a volume's export, if this shard has one.
+fn read_export<T>(volume: VolumeId, f: impl FnOnce(&ShardExport) -> T) -> Option<T> {
+    SHARD_EXPORTS.with_borrow(|all| all.volumes.get(&volume).map(f))
+}
+
+fn change_export<T>(volume: VolumeId, f: impl FnOnce(&mut ShardExport) -> T) -> Option<T> {
+    SHARD_EXPORTS.with_borrow_mut(|all| all.volumes.get_mut(&volume).map(f))
 }
 
 /// Configures the current shard. This must be called before any volume is served.
@@ -95,15 +104,13 @@ pub async fn with_connections(
     if striped.is_empty() {
         return Ok(status);
     }
-    let count = |all: &ShardExports, volume: &VolumeId| {
-        let served = all.volumes.get(volume)?;
-        let relays = served.nodes.iter().filter(|((_, it), _)| *it == volume.first_stripe());
-        Some((*volume, served.clients.len() + relays.map(|(_, it)| it.len()).sum::<usize>()))
+    let count = |volume: VolumeId| {
+        read_export(volume, |served| {
+            let relays = served.nodes.iter().filter(|((_, it), _)| *it == volume.first_stripe());
+            (volume, served.clients.len() + relays.map(|(_, it)| it.len()).sum::<usize>())
+        })
     };
-    let on_shard = move |_| async move {
-        SHARD_EXPORTS
-            .with_borrow(|all| Vec::from_iter(striped.iter().filter_map(|it| count(all, it))))
-    };
+    let on_shard = move |_| async move { Vec::from_iter(striped.into_iter().filter_map(count)) };
     let mut totals = BTreeMap::<VolumeId, usize>::new();
     for (volume, connections) in shards.each(on_shard).await?.into_iter().flatten() {
         *totals.entry(volume).or_default() += connections;
@@ -124,8 +131,7 @@ pub(crate) fn connections() -> Connections {
 /// attachment, and drops their unstarted requests. Returns whether the volume is still exported on
 /// this shard.
 pub(crate) fn switch_attachment(volume: VolumeId, access: AttachMode) -> bool {
-    let before =
-        SHARD_EXPORTS.with_borrow(|all| all.volumes.get(&volume).map(|served| served.attachment));
+    let before = read_export(volume, |served| served.attachment);
     let stays = |before| match access {
         // An unnumbered attachment may just have been assigned a number.
         AttachMode::Clients { attachment, .. } => {
@@ -143,9 +149,7 @@ pub(crate) fn switch_attachment(volume: VolumeId, access: AttachMode) -> bool {
 /// Whether a client of `attachment` may use the volume. Zero matches any attachment.
 pub(crate) fn matches_attachment(volume: VolumeId, attachment: AttachmentNo) -> bool {
     attachment == AttachmentNo::ZERO
-        || SHARD_EXPORTS.with_borrow(|all| {
-            all.volumes.get(&volume).is_some_and(|served| served.attachment == attachment)
-        })
+        || read_export(volume, |served| served.attachment) == Some(attachment)
 }
 
 /// The state that every shard must [`publish`] the volume with.
@@ -153,9 +157,7 @@ pub(crate) async fn shared(
     shards: &ShardHandle,
     volume: VolumeId,
 ) -> Result<SharedExport, ShardGone> {
-    let find = move |_| async move {
-        SHARD_EXPORTS.with_borrow(|all| Some(all.volumes.get(&volume)?.shared.clone()))
-    };
+    let find = move |_| async move { read_export(volume, |served| served.shared.clone()) };
     Ok(shards.of_volume(volume).run(find).await?.unwrap_or_default())
 }
 
@@ -174,33 +176,26 @@ pub(crate) fn publish(
     };
     let (device, stripes) = (limited(device), stripes.into_iter().map(limited).collect());
     let clients = SHARD_EXPORTS.with_borrow_mut(|all| {
-        let (memory, nodes) = (&all.memory, BTreeMap::new());
-
-        let new = || ShardExport {
+        let served = all.volumes.entry(volume).or_insert_with(|| ShardExport {
             attachment,
-            device: None,
-            clients: Connections::among(memory, shared.writers.clone()),
+            device: device.clone(),
+            clients: Connections::among(&all.memory, shared.writers.clone()),
             shared,
             unit: None,
             stripes: Vec::new(),
-            nodes,
-        };
-        let served = all.volumes.entry(volume).or_insert_with(new);
-        (served.attachment, served.device) = (attachment, Some(device.clone()));
-        served.stripes = stripes;
+            nodes: BTreeMap::new(),
+        });
+        (served.attachment, served.device, served.stripes) = (attachment, device.clone(), stripes);
         served.clients.clone()
     });
     clients.resume_with(device);
 }
 
-/// Returns the target for an NBD client, if the volume has a device.
+/// Returns the target for an NBD client, if this shard serves the volume.
 pub(crate) fn nbd_target(volume: VolumeId) -> Option<ConnectionTarget> {
-    SHARD_EXPORTS.with_borrow(|all| {
-        let served = all.volumes.get(&volume)?;
-        Some(ConnectionTarget {
-            device: served.device.clone()?,
-            connections: served.clients.clone(),
-        })
+    read_export(volume, |served| ConnectionTarget {
+        device: served.device.clone(),
+        connections: served.clients.clone(),
     })
 }
 
@@ -209,30 +204,25 @@ pub(crate) fn iscsi_target(
     volume: VolumeId,
     unit: impl FnOnce(Arc<SharedUnit>) -> Rc<Unit>,
 ) -> Option<TargetContext> {
-    SHARD_EXPORTS.with_borrow_mut(|all| {
-        let served = all.volumes.get_mut(&volume)?;
-        let device = served.device.clone()?;
+    change_export(volume, |served| {
         let unit = served.unit.get_or_insert_with(|| unit(served.shared.unit.clone())).clone();
-        let sessions = served.shared.sessions.clone();
-        Some(TargetContext { unit, device, connections: served.clients.clone(), sessions })
+        let (device, sessions) = (served.device.clone(), served.shared.sessions.clone());
+        TargetContext { unit, device, connections: served.clients.clone(), sessions }
     })
 }
 
 /// Returns the device of a stripe whose engine is on this node.
 pub(crate) fn stripe_device(stripe: StripeId) -> Option<Rc<dyn BlockDevice>> {
-    SHARD_EXPORTS.with_borrow(|all| {
-        all.volumes.get(&stripe.volume())?.stripes.get(usize::from(stripe.place().index)).cloned()
-    })
+    let index = usize::from(stripe.place().index);
+    read_export(stripe.volume(), |served| served.stripes.get(index).cloned())?
 }
 
 /// Returns the target for a relaying node. This closes that node's previous connection, so that its
 /// stale requests cannot run after those of the new connection.
 pub(crate) fn relay_target(stripe: StripeId, node: NodeId) -> Option<ConnectionTarget> {
     let (device, connections) = (stripe_device(stripe)?, connections());
-    let older = SHARD_EXPORTS.with_borrow_mut(|all| {
-        all.volumes.get_mut(&stripe.volume())?.nodes.insert((node, stripe), connections.clone())
-    });
-    if let Some(older) = older {
+    let replace = |it: &mut ShardExport| it.nodes.insert((node, stripe), connections.clone());
+    if let Some(older) = change_export(stripe.volume(), replace).flatten() {
         older.close();
     }
     Some(ConnectionTarget { device, connections })
@@ -240,24 +230,16 @@ pub(crate) fn relay_target(stripe: StripeId, node: NodeId) -> Option<ConnectionT
 
 /// Closes the connections of all relays except `nodes`.
 pub(crate) fn retain_relays(volume: VolumeId, nodes: &BTreeSet<NodeId>) {
-    let gone: Vec<Connections> = SHARD_EXPORTS.with_borrow_mut(|all| {
-        let Some(served) = all.volumes.get_mut(&volume) else { return Vec::new() };
-        served
-            .nodes
-            .extract_if(.., |(node, _), _| !nodes.contains(node))
-            .map(|(_, gone)| gone)
-            .collect()
+    let gone = change_export(volume, |served| {
+        Vec::from_iter(served.nodes.extract_if(.., |(node, _), _| !nodes.contains(node)))
     });
-    gone.iter().for_each(Connections::close);
+    gone.iter().flatten().for_each(|(_, connections)| connections.close());
 }
 
 /// Stops submitting requests to the device, and waits for those in flight to complete. Relays are
 /// disconnected, and reconnect to the next engine.
 pub(crate) async fn pause(volume: VolumeId) {
-    let found = SHARD_EXPORTS.with_borrow(|all| {
-        let served = all.volumes.get(&volume)?;
-        Some((served.clients.clone(), served.nodes.clone()))
-    });
+    let found = read_export(volume, |served| (served.clients.clone(), served.nodes.clone()));
     let Some((clients, nodes)) = found else { return };
     clients.pause();
     nodes.values().for_each(Connections::stop);

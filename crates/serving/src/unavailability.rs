@@ -18,12 +18,9 @@ pub(crate) async fn reason(
     failures: &AttachFailures,
     volume: VolumeId,
 ) -> Option<Obstacle> {
-    match relay::is_connected(cluster, volume).await {
-        Some(true) => return None,
-        Some(false) => {
-            return Some(Obstacle::new(Starting, "is waiting for the node that runs its engine"));
-        }
-        None => {}
+    if let Some(is_connected) = relay::is_connected(cluster, volume).await {
+        let text = "is waiting for the node that runs its engine";
+        return (!is_connected).then(|| Obstacle::new(Starting, text));
     }
     let status =
         cluster.shard.each_stripe(volume, |shard, id| async move { shard.volume_status(id) }).await;
@@ -78,11 +75,9 @@ pub fn no_engine_reason(
     shard: &ShardStatus,
     volume: VolumeId,
 ) -> Obstacle {
-    let why = || failures.failure_reason(volume);
-    let other = || why().unwrap_or_else(|| Obstacle::new(Starting, "is being attached"));
-    let Some(known) = cluster.volume(volume) else {
-        return other();
-    };
+    let other =
+        || failures.failure_reason(volume).unwrap_or(Obstacle::new(Starting, "is being attached"));
+    let Some(known) = cluster.volume(volume) else { return other() };
     let alive = shard.peers.iter().filter(|peer| peer.alive).map(|peer| peer.node);
     let alive: BTreeSet<NodeId> = alive.chain([cluster.me.id]).collect();
     let waits = known.stripes.iter().find_map(|stripe| {

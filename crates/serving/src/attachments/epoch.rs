@@ -1,11 +1,13 @@
 //! Obtains the right to start an engine.
 
-use super::{AttachFailure, AttachmentTask, RETRY_FIRST, plan::last_skipped_epoch};
+use super::{
+    AttachFailure, AttachmentTask, RETRY_FIRST,
+    plan::{self, Grant},
+};
+use crate::handover::live_peers;
 use holdfast_cluster::Cluster;
 use holdfast_engine::core::StopReason;
-use holdfast_meta::{
-    Catalogue, Command, CommandOutcome, Doubt, ProgressChange, ProposeError, Rejected, Volume,
-};
+use holdfast_meta::{Catalogue, Command, Doubt, ProgressChange, Volume};
 use holdfast_types::{Epoch, VolumeId};
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -57,19 +59,16 @@ impl AttachmentTask {
     }
 
     async fn skip_epochs(&self, volume: &Volume) -> Result<(), AttachFailure> {
-        let cluster = &self.cluster;
-        let catalogue = cluster.catalogue();
-        let holders = volume.copies().map(|it| it.node);
-        let mut unheard: Vec<_> =
-            holders.filter(|it| cluster.meta.silent_at_start().contains(it)).collect();
+        let (cluster, catalogue) = (&self.cluster, self.cluster.catalogue());
+        let mut unheard = Vec::from_iter(volume.copies().map(|it| it.node));
+        unheard.retain(|node| cluster.meta.silent_at_start().contains(node));
         if !unheard.is_empty() {
-            let peers = cluster.shard.status_of(Vec::new()).await?.peers;
-            unheard.retain(|node| !peers.iter().any(|peer| peer.node == *node && peer.alive));
+            let alive = live_peers(cluster).await?;
+            unheard.retain(|node| !alive.contains(node));
         }
         let (has_unheard, random) = (!unheard.is_empty(), RandomState::new().hash_one(volume.id));
-        if let Some(last) =
-            last_skipped_epoch(&catalogue, volume, self.promised, has_unheard, random)
-        {
+        let last = plan::last_skipped_epoch(&catalogue, volume, self.promised, has_unheard, random);
+        if let Some(last) = last {
             let skip = ProgressChange::SkipEpochs { volume: volume.id, node: cluster.me.id, last };
             cluster.propose(Command::Progress(skip)).await?;
         }
@@ -78,44 +77,40 @@ impl AttachmentTask {
 
     /// Acquires a new epoch. Returns `None` if the volume is not currently attached to this node.
     pub(super) async fn acquire_epoch(&mut self) -> Result<Option<Epoch>, AttachFailure> {
-        // Wait for a clone's first replicas before acquiring an epoch, because the repair
-        // controller can restart a failed clone only before its first epoch.
         let (id, mut catalogues) = (self.volume, self.cluster.meta.catalogue());
-        let may_start = |it: &Arc<Catalogue>| {
-            !it.volume(id).is_some_and(|it| it.stripes().any(|it| it.awaits_first_members()))
-        };
         tokio::select! {
             biased;
-            _ = catalogues.wait_for(may_start) => {}
+            _ = catalogues.wait_for(|it| plan::may_start(it, id)) => {}
             _ = self.desired.changed() => return Ok(None),
         }
         self.cluster.cancel_outdated_revert(id, self.promised).await?;
         let Some(volume) = self.cluster.volume(self.volume) else { return Ok(None) };
         self.skip_epochs(&volume).await?;
-        let mut expected: Epoch = volume.epoch;
+        let mut expected = volume.epoch;
         loop {
-            let node = self.cluster.me.id;
-            let grant = Command::GrantEpoch { volume: self.volume, node, expected };
-            match self.cluster.propose(grant).await {
-                Ok(CommandOutcome::Volume(granted)) => return Ok(Some(granted.epoch)),
-                Ok(other) => {
-                    return Err(AttachFailure::UnexpectedGrant(Box::new(other)));
-                }
-                // An earlier proposal from this node or another one may have been committed.
-                Err(ProposeError::Rejected(Rejected::EpochMoved { held, .. })) => expected = held,
-                Err(ProposeError::Rejected(
-                    Rejected::NotAttached(_) | Rejected::Deleting(_) | Rejected::NoVolume(_),
-                )) => {
+            let grant = Command::GrantEpoch { volume: id, node: self.cluster.me.id, expected };
+            match plan::grant(self.cluster.propose(grant).await)? {
+                Grant::Granted(epoch) => return Ok(Some(epoch)),
+                Grant::RetryFrom(epoch) => expected = epoch,
+                Grant::NotWanted => {
                     // The local catalogue lags. This task is notified when it catches up.
                     let _ = timeout(RETRY_FIRST, self.desired.changed()).await;
                     return Ok(None);
                 }
-                Err(error) => return Err(error.into()),
             }
             if self.desired.has_changed().unwrap_or(true) {
                 return Ok(None);
             }
         }
+    }
+
+    /// Waits until the local catalogue includes the grant of `epoch`, and returns it.
+    pub(super) async fn await_grant(&self, epoch: Epoch) -> Arc<Catalogue> {
+        let mut catalogues = self.cluster.meta.catalogue();
+        let granted =
+            catalogues.wait_for(|it| it.volume(self.volume).is_none_or(|it| it.epoch >= epoch));
+        // The sender lives as long as the group.
+        granted.await.map(|it| it.clone()).unwrap_or_default()
     }
 }
 

@@ -6,9 +6,10 @@ use holdfast_engine::{
     core::StopReason,
     runtime::{AttachError, ShardGone},
 };
-use holdfast_meta::{CommandOutcome, ProposeError};
-use holdfast_protect::snapshots;
+use holdfast_meta::{CommandOutcome, ProposeError, Volume};
+use holdfast_protect::snapshots::local::StepError;
 use holdfast_types::advice;
+use holdfast_wire::Refusal;
 use std::time::Duration;
 
 /// The maximum backoff when too many logs are damaged or rolled back. Each attempt uses up an epoch,
@@ -36,10 +37,22 @@ pub(super) enum AttachFailure {
     #[error("cannot start its engine: {0}")]
     Shard(#[from] ShardGone),
     #[error("cannot check its recovered replicas: {0}")]
-    Check(#[from] snapshots::local::StepError),
+    Check(#[from] StepError),
 }
 
 impl AttachFailure {
+    /// Explains why the engines of `volume` have not started.
+    pub(super) fn of_start(error: AttachError, volume: &Volume) -> Self {
+        match error {
+            // The replicas refuse an engine if only one side expects encrypted blocks.
+            AttachError::Stopped {
+                reason: StopReason::NoQuorum { cause: Refusal::Encryption, .. },
+                ..
+            } if volume.wrapped_key.is_none() => Self::KeyLost,
+            error => Self::Engine(error),
+        }
+    }
+
     /// The reason that clients and other nodes get.
     pub(super) fn obstacle(&self) -> Obstacle {
         let kind = match self {
@@ -62,11 +75,6 @@ impl AttachFailure {
             _ => RETRY_MAX,
         }
     }
-}
-
-/// Whether the replicas have refused an engine because only one side expects encrypted blocks.
-pub(super) fn is_about_encryption(reason: &StopReason) -> bool {
-    matches!(reason, StopReason::NoQuorum { cause: holdfast_wire::Refusal::Encryption, .. })
 }
 
 #[cfg(test)]

@@ -51,9 +51,7 @@ impl LeasePeers {
             ids.extend(catalogue.storage_nodes().map(|node| node.id));
         }
         let others = ids.into_iter().filter(|id| *id != me).filter_map(|id| catalogue.node(id));
-        others
-            .filter(|node| !node.peer.is_empty())
-            .map(|node| (node.id, node.peer.clone()))
-            .collect()
+        let listening = others.filter(|node| !node.peer.is_empty());
+        listening.map(|node| (node.id, node.peer.clone())).collect()
     }
 }

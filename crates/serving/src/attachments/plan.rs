@@ -1,10 +1,15 @@
-//! Decides which epoch an engine gets, and how a running one is adjusted. This module performs no I/O.
+//! Decides how an engine starts, and how a running one is adjusted. This module performs no I/O.
 
-use super::RETRY_MAX;
-use holdfast_engine::{core::QosConfig, runtime::ReplicaList, shard::ReadZones};
-use holdfast_meta::{Catalogue, FeatureLevel, Volume};
-use holdfast_reconcile::{AttachMode, DesiredAttachment, DesiredStripe};
-use holdfast_types::{Backoff, Epoch, NodeId, StripeId};
+use super::{AttachFailure, RETRY_MAX};
+use holdfast_engine::{
+    Encryption,
+    core::QosConfig,
+    runtime::{AttachVolume, ReplicaList},
+    shard::ReadZones,
+};
+use holdfast_meta::{Catalogue, CommandOutcome, FeatureLevel, ProposeError, Rejected, Volume};
+use holdfast_reconcile::{AttachMode, DesiredAttachment, DesiredStripe, attach_spec};
+use holdfast_types::{Backoff, Epoch, NodeId, StripeId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
@@ -35,6 +40,59 @@ pub(super) fn last_skipped_epoch(
         if has_unheard && (has_clients || gives_up_head) { random % SKIPPED_MAX } else { 0 };
     let last = Epoch::new(promised.max(volume.epoch).get() + skipped);
     (last > volume.epoch && catalogue.feature_level() >= FeatureLevel::V8).then_some(last)
+}
+
+/// A clone's first replicas must exist before it gets an epoch, because the repair controller can
+/// restart a failed clone only until then.
+pub(super) fn may_start(catalogue: &Catalogue, volume: VolumeId) -> bool {
+    !catalogue.volume(volume).is_some_and(|it| it.stripes().any(|it| it.awaits_first_members()))
+}
+
+/// What the answer to a request for an epoch calls for.
+#[derive(Debug, PartialEq)]
+pub(super) enum Grant {
+    Granted(Epoch),
+    /// An earlier proposal from this node or another one has been committed.
+    RetryFrom(Epoch),
+    NotWanted,
+}
+
+pub(super) fn grant(answer: Result<CommandOutcome, ProposeError>) -> Result<Grant, AttachFailure> {
+    use Rejected::{Deleting, EpochMoved, NoVolume, NotAttached};
+    match answer {
+        Ok(CommandOutcome::Volume(granted)) => Ok(Grant::Granted(granted.epoch)),
+        Ok(other) => Err(AttachFailure::UnexpectedGrant(Box::new(other))),
+        Err(ProposeError::Rejected(EpochMoved { held, .. })) => Ok(Grant::RetryFrom(held)),
+        Err(ProposeError::Rejected(NotAttached(_) | Deleting(_) | NoVolume(_))) => {
+            Ok(Grant::NotWanted)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The engine of each stripe, and whether clients may only read. An inflow needs writable engines.
+pub(super) fn engines(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    access: AttachMode,
+    encryption: Encryption,
+) -> (Vec<AttachVolume>, bool) {
+    let spec = |stripe| attach_spec(stripe, catalogue, access, encryption.clone());
+    let mut specs: Vec<_> = volume.stripes().map(spec).collect();
+    let read_only = specs[0].read_only;
+    specs.iter_mut().for_each(|spec| spec.read_only &= volume.inflow().is_none());
+    (specs, read_only)
+}
+
+/// After a recovery, the replicas may hold unfinished work that the catalogue does not know.
+pub(super) fn needs_check(catalogue: &Catalogue, volume: &Volume) -> bool {
+    volume.snapshots_unchecked && catalogue.marks_inflows()
+}
+
+/// Whether `me` restarts its stopped engine of `epoch`, because no other engine has taken its place.
+pub(super) fn restarts(catalogue: &Catalogue, volume: VolumeId, epoch: Epoch, me: NodeId) -> bool {
+    let volume = catalogue.volume(volume);
+    volume.is_some_and(|it| it.epoch == epoch && catalogue.engine_node(it) == Some(me))
 }
 
 /// What a running engine was last told.
@@ -138,5 +196,29 @@ mod tests {
         wanted.moves_to = Some(third);
         assert_eq!(engine.plan(Some(wanted), now).unwrap(), both(third));
         assert_eq!(engine.plan(None, now), None);
+    }
+
+    #[test]
+    fn a_refused_grant_is_dropped_only_if_the_volume_has_left() {
+        for (error, expected) in [
+            (Rejected::NotAttached(None).into(), Some(Grant::NotWanted)),
+            (Rejected::NoVolume(VOLUME).into(), Some(Grant::NotWanted)),
+            (ProposeError::Unknown, None),
+        ] {
+            assert_eq!(grant(Err(error)).ok(), expected);
+        }
+    }
+
+    #[test]
+    fn a_stopped_engine_restarts_only_if_none_has_replaced_it() {
+        let (catalogue, [first, second]) = (attached_volume(), [1, 2].map(|n| copy(n).node));
+        let epoch = catalogue.volume(VOLUME).unwrap().epoch;
+        let other = Epoch::new(epoch.get() + 1);
+        for (epoch, me, expected) in
+            [(epoch, first, true), (epoch, second, false), (other, first, false)]
+        {
+            assert_eq!(restarts(&catalogue, VOLUME, epoch, me), expected);
+        }
+        assert!(!restarts(&Catalogue::default(), VOLUME, epoch, first));
     }
 }

@@ -2,32 +2,35 @@
 
 use super::{
     AttachmentTask, RETRY_FIRST, RETRY_MAX,
-    plan::{Adjustment, RunningEngine},
+    plan::{self, Adjustment, RunningEngine},
 };
 use crate::{handover, shard_exports};
 use holdfast_cluster::{
-    name_of,
+    REPORT_MAX, name_of,
     runner::{self, Controller, Next, Schedule},
     work::Work,
 };
 use holdfast_engine::runtime::ShardGone;
+use holdfast_meta::Catalogue;
 use holdfast_types::{BLOCK_BYTES, Epoch, NodeId};
 use std::time::{Duration, Instant};
 use tokio::{sync::watch, time::timeout};
 
-/// Returns when the engine stops, or when the desired state requires a different engine.
-pub(super) async fn follow(task: &mut AttachmentTask, engine: RunningEngine) {
-    let (shard, volume, (stop, stopped)) =
-        (task.cluster.shard.clone(), task.volume, watch::channel(None));
+/// Returns `true` when the engine has stopped by itself, and `false` when it has to be replaced.
+pub(super) async fn follow(task: &mut AttachmentTask, engine: RunningEngine) -> bool {
+    let (shard, volume) = (task.cluster.shard.clone(), task.volume);
+    let (stop, stopped) = watch::channel(None);
     // The stop only wakes the controller, because it must not cancel a handover.
     let report_stop = async {
         stop.send_replace(Some(shard.engine_stopped(volume).await.is_ok()));
         std::future::pending().await
     };
+    let mut serving = Serving { task, engine, stopped, has_failed: false };
     tokio::select! {
-        _ = runner::run(Serving { task, engine, stopped }) => {}
+        _ = runner::drive(&mut serving) => {}
         () = report_stop => {}
     }
+    serving.has_failed
 }
 
 struct Serving<'a> {
@@ -35,6 +38,8 @@ struct Serving<'a> {
     engine: RunningEngine,
     /// Once the engine has stopped, whether its shard still runs.
     stopped: watch::Receiver<Option<bool>>,
+    /// Whether a pass has found that the engine has stopped by itself.
+    has_failed: bool,
 }
 
 impl Controller for Serving<'_> {
@@ -46,7 +51,8 @@ impl Controller for Serving<'_> {
         let stopped = *self.stopped.borrow();
         if let Some(has_shard) = stopped {
             if has_shard {
-                self.task.note_restart().await;
+                self.task.note_stops().await;
+                self.has_failed = true;
             }
             return Next::Stop;
         }
@@ -87,7 +93,7 @@ impl Serving<'_> {
 
     /// A resize can wait for space indefinitely, so any other work cancels it.
     async fn grow(&mut self, size_bytes: u64) -> Next {
-        let Self { task, engine, stopped } = self;
+        let Self { task, engine, stopped, .. } = self;
         let (shard, volume) = (task.cluster.shard.clone(), task.volume);
         let left = engine.move_due().map(|due| due.saturating_duration_since(Instant::now()));
         let resize = shard.resize(volume, size_bytes / BLOCK_BYTES as u64);
@@ -113,12 +119,30 @@ impl Serving<'_> {
 }
 
 impl AttachmentTask {
-    async fn note_restart(&mut self) {
+    async fn note_stops(&mut self) {
         let stripes = self.volume.stripes().collect();
         let status = self.cluster.shard.status_of(stripes).await.unwrap_or_default();
         status.volumes.iter().flat_map(|it| &it.stopped).for_each(|it| self.note_stop(it));
-        self.record_event("its engine stopped and is restarting");
-        tracing::warn!(volume = %self.volume, "engine stopped; restarting it with a new epoch");
+    }
+
+    /// Reports that the engine of `epoch` has stopped by itself. Another node may have fenced it before
+    /// the local catalogue shows the takeover, so this asks the metadata group. A restart needs that
+    /// group anyway. If it does not answer, the local catalogue decides.
+    pub(super) async fn report_stop(&self, epoch: Epoch) {
+        let (cluster, volume) = (&self.cluster, self.volume);
+        let restarts =
+            |catalogue: &Catalogue| plan::restarts(catalogue, volume, epoch, cluster.me.id);
+        let mut catalogues = cluster.meta.catalogue();
+        tokio::select! {
+            _ = catalogues.wait_for(|it| !restarts(it)) => {}
+            _ = Box::pin(cluster.meta.read_barrier(REPORT_MAX)) => {}
+        }
+        if restarts(&cluster.catalogue()) {
+            self.record_event("its engine stopped and is restarting");
+            tracing::warn!(%volume, "engine stopped; restarting it with a new epoch");
+        } else {
+            tracing::info!(%volume, %epoch, "engine stopped because its epoch has ended");
+        }
     }
 
     /// Tries to hand the engine over to `to`, and returns whether that succeeded.
@@ -128,9 +152,8 @@ impl AttachmentTask {
             Ok(departure) => {
                 tracing::info!(volume = %self.volume, node = name, "engine is moving to another node");
                 if departure == handover::Departure::HandedOver {
-                    self.record_event(&format!(
-                        "its engine is moving to {name}; clients stay connected"
-                    ));
+                    let event = format!("its engine is moving to {name}; clients stay connected");
+                    self.record_event(&event);
                 }
                 self.detach().await;
                 // The local catalogue already has the change, so the new desired state arrives

@@ -44,6 +44,7 @@ pub struct AttachmentSupervisor {
     resync: Instant,
 }
 
+#[derive(Default)]
 struct TaskInputs {
     desired: watch::Sender<Option<DesiredAttachment>>,
     /// Signals that the volume's reservations, paths or snapshots may have changed.
@@ -125,22 +126,18 @@ impl AttachmentSupervisor {
                 .send_if_modified(|current| std::mem::replace(current, wanted.clone()) != wanted);
             task.touched.send_replace(());
         } else if wanted.is_some() {
-            let inputs =
-                TaskInputs { desired: watch::Sender::new(wanted), touched: watch::Sender::new(()) };
-            let AttachmentHandles { cluster, security, backups, exports, failures } =
-                self.handles.clone();
-            let (desired, touched) = (inputs.desired.subscribe(), inputs.touched.subscribe());
-            let key = CachedVolumeKey::default();
+            let inputs = TaskInputs { desired: watch::Sender::new(wanted), ..Default::default() };
+            let handles = &self.handles;
             let task = AttachmentTask {
-                cluster,
-                security,
-                backups,
-                exports,
-                failures,
+                cluster: handles.cluster.clone(),
+                security: handles.security.clone(),
+                backups: handles.backups.clone(),
+                exports: handles.exports.clone(),
+                failures: handles.failures.clone(),
                 volume,
-                desired,
-                touched,
-                key,
+                desired: inputs.desired.subscribe(),
+                touched: inputs.touched.subscribe(),
+                key: CachedVolumeKey::default(),
                 has_findings: false,
                 promised: Epoch::ZERO,
             };

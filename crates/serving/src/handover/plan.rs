@@ -1,10 +1,26 @@
-//! Decides where the engines of a stopping node go. This module performs no I/O.
+//! Decides where engines go, and where they have come from. This module performs no I/O.
 
 use super::{Departure, HandoverError};
 use holdfast_cluster::BrokenPaths;
 use holdfast_meta::{Catalogue, ProposeError, SchedulingState, Volume};
 use holdfast_types::{NodeId, VolumeId};
 use std::collections::BTreeSet;
+
+pub(crate) fn is_attached_to(catalogue: &Catalogue, volume: VolumeId, node: NodeId) -> bool {
+    catalogue.volume(volume).and_then(|it| it.attached).is_some_and(|it| it.node == node)
+}
+
+/// The nodes on which the previous engine of a volume may still run.
+pub(super) fn former_hosts(
+    catalogue: &Catalogue,
+    volume: VolumeId,
+    me: NodeId,
+) -> BTreeSet<NodeId> {
+    // The previous engine of a restricted node leaves no relay behind.
+    let restricted = catalogue.volume(volume).filter(|it| !it.restricted_users.is_empty());
+    let holders = restricted.into_iter().flat_map(Volume::copies).map(|copy| copy.node);
+    catalogue.relays(volume).chain(holders.filter(|node| *node != me)).collect()
+}
 
 /// The volumes whose engines on this node have clients on other nodes.
 pub(super) fn leaving(catalogue: &Catalogue, me: NodeId) -> Vec<&Volume> {
