@@ -142,8 +142,7 @@ async fn open(identity: &Identity, via: String, request: &Request) -> Option<(St
     let keys: Vec<RestrictedKey> = identity.keys.candidates().cloned().collect();
     for key in keys {
         let mut stream = dial_small(&via, &key, identity.contacts.authority).await.ok()?;
-        let reply = exchange(&mut stream, &via, request, QUICK_MAX).await;
-        match reply {
+        match exchange(&mut stream, &via, request, QUICK_MAX).await {
             Ok(Reply::Done) => return Some((via, stream)),
             Err(error) if error.code == ErrorCode::Unauthorized => {}
             _ => break,

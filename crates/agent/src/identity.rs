@@ -65,20 +65,15 @@ impl Identity {
         }
         let is_usable = |it: &Self| it.keys.candidates().all(|key| key.present(now_s()).is_ok());
         let damaged = "it is damaged; delete it, and start the node with a valid token";
-        serde_json::from_slice::<Self>(bytes)
-            .ok()
-            .filter(is_usable)
-            .ok_or_else(|| damaged.to_owned())
+        serde_json::from_slice(bytes).ok().filter(is_usable).ok_or_else(|| damaged.to_owned())
     }
 
     /// Reads the identity, or makes a new one, which need not be stored before it has joined.
     pub(crate) fn load(config: &Config, data: &DataDir) -> Result<Self, NodeError> {
         let dir = &config.data_dir;
         let unusable = |cause: &str| {
-            NodeError::Security(format!(
-                "cannot run a restricted node in {}: {cause}",
-                dir.display()
-            ))
+            let dir = dir.display();
+            NodeError::Security(format!("cannot run a restricted node in {dir}: {cause}"))
         };
         let has_disks = !DataDir::inspect(dir)?.disks.is_empty()
             || !added_disks(dir).is_ok_and(|disks| disks.is_empty());
@@ -103,6 +98,24 @@ impl Identity {
         let contacts =
             Contacts { authority: token.authority(), generation: 0, addresses: Vec::new() };
         Ok(Self { version: VERSION, keys, contacts, known_token: token.fingerprint() })
+    }
+
+    /// Whether `token` is new, and names another authority than the trusted one.
+    pub(crate) fn is_outdated_by(&self, token: &Token) -> bool {
+        self.known_token != token.fingerprint() && self.contacts.authority != token.authority()
+    }
+
+    pub(crate) fn trust(&mut self, token: &Token) {
+        self.known_token = token.fingerprint();
+        self.contacts.authority = token.authority();
+        self.contacts.generation = 0;
+    }
+
+    /// Adopts `contacts` unless they are from before the last known key rotation.
+    pub(crate) fn adopt(&mut self, contacts: &Contacts) {
+        if contacts.generation >= self.contacts.generation {
+            self.contacts.clone_from(contacts);
+        }
     }
 
     /// Stores an identity that the cluster has accepted, and deletes what a compute node has left

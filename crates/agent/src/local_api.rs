@@ -8,7 +8,8 @@ use holdfast_api::{
     SnapshotApi, TrashApi, ValueApi, VolumeApi,
     operation::Needs,
     types::{
-        AuditEntry, ChangeLabels, ErrorBody, ErrorCode, Expect, Status, Version, VolumeStatus,
+        ApiResult, AuditEntry, ChangeLabels, ErrorBody, ErrorCode, Expect, Status, Version,
+        VolumeStatus,
     },
 };
 use holdfast_cluster::peer::restricted::{Reply, Request};
@@ -38,11 +39,11 @@ impl AccessControl for LocalApi {
         ""
     }
 
-    fn identify(&self, _: RequestOrigin, _: Option<&str>) -> Result<Caller, ErrorBody> {
+    fn identify(&self, _: RequestOrigin, _: Option<&str>) -> ApiResult<Caller> {
         Ok(Caller::admin("anybody"))
     }
 
-    fn offers(&self, operation: &str) -> Result<(), ErrorBody> {
+    fn offers(&self, operation: &str) -> ApiResult<()> {
         OPERATIONS.contains(&operation).then_some(()).ok_or_else(forbidden)
     }
 
@@ -65,56 +66,50 @@ impl AccessControl for LocalApi {
 }
 
 impl HealthApi for LocalApi {
-    fn live(&self) -> ServiceFuture<'_, ()> {
-        Box::pin(async { Ok(()) })
+    async fn live(&self) -> ApiResult<()> {
+        Ok(())
     }
 
-    fn ready(&self) -> ServiceFuture<'_, ()> {
-        Box::pin(async { self.uplink.check_ready() })
+    async fn ready(&self) -> ApiResult<()> {
+        self.uplink.check_ready()
     }
 }
 
 impl ClusterApi for LocalApi {
-    fn version(&self) -> ServiceFuture<'_, Version> {
+    async fn version(&self) -> ApiResult<Version> {
         let protocol = holdfast_wire::peer::PROTOCOL_VERSION;
-        Box::pin(async move { Ok(Version { version: VERSION.to_owned(), protocol }) })
+        Ok(Version { version: VERSION.to_owned(), protocol })
     }
 
-    fn status(&self, _: Caller) -> ServiceFuture<'_, Status> {
-        Box::pin(async {
-            let Reply::Status(mut status) = self.uplink.ask(Request::Status).await? else {
-                return Err(unexpected());
-            };
-            status.nodes.iter_mut().for_each(|me| me.version = Some(VERSION.to_owned()));
-            let listeners = vec![self.listener.clone()];
-            Ok(Status { version: VERSION.to_owned(), listeners, ..*status })
-        })
+    async fn status(&self, _: Caller) -> ApiResult<Status> {
+        let Reply::Status(mut status) = self.uplink.ask(Request::Status).await? else {
+            return Err(unexpected());
+        };
+        status.nodes.iter_mut().for_each(|me| me.version = Some(VERSION.to_owned()));
+        let listeners = vec![self.listener.clone()];
+        Ok(Status { version: VERSION.to_owned(), listeners, ..*status })
     }
 }
 
 impl VolumeApi for LocalApi {
-    fn volume(&self, volume: String) -> ServiceFuture<'_, VolumeStatus> {
-        Box::pin(async move {
-            match self.uplink.ask(Request::Volume { volume }).await? {
-                Reply::Volume(status) => Ok(*status),
-                _ => Err(unexpected()),
-            }
-        })
+    async fn volume(&self, volume: String) -> ApiResult<VolumeStatus> {
+        match self.uplink.ask(Request::Volume { volume }).await? {
+            Reply::Volume(status) => Ok(*status),
+            _ => Err(unexpected()),
+        }
     }
 
-    fn label_volume(
+    async fn label_volume(
         &self,
         volume: String,
         expect: Expect,
         change: ChangeLabels,
-    ) -> ServiceFuture<'_, ()> {
-        Box::pin(async move {
-            let (id, attachment) = expect.if_id.zip(expect.if_attachment).ok_or_else(forbidden)?;
-            if change != ChangeLabels::journal_replayed(&id, attachment) {
-                return Err(forbidden());
-            }
-            self.uplink.ask(Request::RecordReplay { volume, attachment }).await.map(drop)
-        })
+    ) -> ApiResult<()> {
+        let (id, attachment) = expect.if_id.zip(expect.if_attachment).ok_or_else(forbidden)?;
+        if change != ChangeLabels::journal_replayed(&id, attachment) {
+            return Err(forbidden());
+        }
+        self.uplink.ask(Request::RecordReplay { volume, attachment }).await.map(drop)
     }
 }
 

@@ -6,7 +6,7 @@ use crate::{
     identity::{Identity, token},
     paths::Paths,
 };
-use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
+use holdfast_api::types::{ApiResult, ErrorBody, ErrorCode, Reason};
 use holdfast_cluster::peer::restricted::{
     Directory, Engine, Leader, Process, ProcessId, Reply, Request, Standing,
 };
@@ -16,7 +16,7 @@ use holdfast_link::gate::{
     restricted::dial,
 };
 use holdfast_local::Config;
-use holdfast_trust::{RestrictedKey, RestrictedKeys, Token, now_s};
+use holdfast_trust::{RestrictedKey, RestrictedKeys, SigningRequest, Token, now_s};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
 use std::{
@@ -79,7 +79,7 @@ pub(crate) async fn exchange(
     address: &str,
     request: &Request,
     within: Duration,
-) -> Result<Reply, ErrorBody> {
+) -> ApiResult<Reply> {
     let exchanged = async {
         let message = AdmissionRequest::Restricted(serde_json::to_vec(request)?);
         admission::send(stream, &message).await?;
@@ -95,19 +95,16 @@ pub(crate) async fn exchange(
 
 impl Uplink {
     pub(crate) fn new(config: Config, name: String, identity: Identity) -> Self {
-        let (identity, latest) = (Mutex::new(identity), watch::Sender::new(None));
+        let id = ProcessId(NodeId::random().to_bytes());
         Self {
             paths: Paths::default(),
             config,
             name,
-            process: watch::Sender::new(Process {
-                id: ProcessId(NodeId::random().to_bytes()),
-                standing: Standing::Unused,
-            }),
-            identity,
+            process: watch::Sender::new(Process { id, standing: Standing::Unused }),
+            identity: Mutex::new(identity),
             joining: Mutex::default(),
             stored: Arc::default(),
-            latest,
+            latest: watch::Sender::new(None),
             obstacles: Mutex::default(),
             refusal: Mutex::default(),
         }
@@ -138,7 +135,7 @@ impl Uplink {
     }
 
     /// Fails until the node is accepted, and after it was removed or replaced.
-    pub(crate) fn check_ready(&self) -> Result<(), ErrorBody> {
+    pub(crate) fn check_ready(&self) -> ApiResult<()> {
         self.address(None)?;
         match self.refusal.lock().clone() {
             Some(error) => Err(ErrorBody { code: ErrorCode::Unavailable, ..error }),
@@ -168,7 +165,7 @@ impl Uplink {
     }
 
     /// The address of the engine of `volume` if it is known, or else of the node that answered last.
-    pub(crate) fn address(&self, volume: Option<&str>) -> Result<String, ErrorBody> {
+    pub(crate) fn address(&self, volume: Option<&str>) -> ApiResult<String> {
         if self.process().standing == Standing::Duplicate
             && let Some(refusal) = self.refusal.lock().clone()
         {
@@ -193,14 +190,11 @@ impl Uplink {
         route: Route,
         request: &Request,
         within: Duration,
-    ) -> Result<(Stream, Reply), ErrorBody> {
+    ) -> ApiResult<(Stream, Reply)> {
         let identity = self.identity.lock().clone();
         let connecting = detour::connect(&identity, &self.paths, key, address, route);
-        let dialled = timeout(QUICK_MAX, connecting).await;
-        let mut stream = dialled
-            .map_err(io::Error::from)
-            .flatten()
-            .map_err(|error| no_answer(address, &error))?;
+        let dialled = timeout(QUICK_MAX, connecting).await.map_err(io::Error::from).flatten();
+        let mut stream = dialled.map_err(|error| no_answer(address, &error))?;
         let reply = exchange(&mut stream, address, request, within).await?;
         Ok((stream, reply))
     }
@@ -213,7 +207,7 @@ impl Uplink {
         route: Route,
         request: &Request,
         within: Duration,
-    ) -> Result<(Stream, Reply), ErrorBody> {
+    ) -> ApiResult<(Stream, Reply)> {
         let keys = self.identity.lock().keys.clone();
         let mut keys: Vec<RestrictedKey> = keys.candidates().cloned().collect();
         let (first_round, mut tried) = (keys.len(), 0);
@@ -235,7 +229,7 @@ impl Uplink {
     }
 
     /// Sends a request to the storage node that answered last.
-    pub(crate) async fn ask(&self, request: Request) -> Result<Reply, ErrorBody> {
+    pub(crate) async fn ask(&self, request: Request) -> ApiResult<Reply> {
         let address = self.address(None)?;
         self.call(&address, Route::Control, &request, SLOW_MAX).await.map(|(_, reply)| reply)
     }
@@ -245,7 +239,7 @@ impl Uplink {
         &self,
         volume: &str,
         attachment: Option<u64>,
-    ) -> Result<(Stream, Engine), ErrorBody> {
+    ) -> ApiResult<(Stream, Engine)> {
         /// Nodes can refer to each other while a move is being applied.
         const TRIES: usize = 3;
         let request =
@@ -284,28 +278,16 @@ impl Uplink {
     }
 
     /// Returns a connection on which the node at `address` echoes probes.
-    pub(crate) async fn open_probe(
-        &self,
-        address: &str,
-        route: Route,
-    ) -> Result<Stream, ErrorBody> {
-        let request = Request::Probe;
-        self.call(address, route, &request, QUICK_MAX).await.map(|(stream, _)| stream)
+    pub(crate) async fn open_probe(&self, address: &str, route: Route) -> ApiResult<Stream> {
+        self.call(address, route, &Request::Probe, QUICK_MAX).await.map(|(stream, _)| stream)
     }
 
     /// Reports to the leader, or to each storage node in turn while there is none.
     pub(crate) async fn keep_reporting(&self) -> Infallible {
-        let (mut next, mut turn) = (None::<String>, 0_usize);
-        let mut logged: Option<ErrorCode> = None;
+        let (mut next, mut logged) = (None::<String>, None::<ErrorCode>);
+        let mut turn = 0;
         loop {
-            let address = next.take().unwrap_or_else(|| {
-                let known = self.identity.lock().contacts.addresses.clone();
-                let mut all = [self.config.seeds.clone(), known].concat();
-                assert!(!all.is_empty(), "a restricted node needs a seed");
-                turn += 1;
-                let at = (turn - 1) % all.len();
-                all.swap_remove(at)
-            });
+            let address = next.take().unwrap_or_else(|| self.next_contact(&mut turn));
             if self.process().standing == Standing::Duplicate {
                 // The report only keeps the cluster's warning alive. A duplicate must not take over
                 // when the other machine restarts, whose file systems may still be mounted.
@@ -325,28 +307,32 @@ impl Uplink {
                 }
                 outcome => outcome,
             };
-            if let Err(error) = &outcome
-                && self.latest.borrow().is_none()
-            {
-                self.obstacles.lock().insert(address.clone(), error.to_string());
-            }
-            if outcome.is_err() {
-                Box::pin(self.follow_new_token(&address)).await;
-            }
-            if outcome.as_ref().is_err_and(|it| it.reason == Reason::InProgress) {
-                // Another process may be running, which a node finds out only over several attempts.
-                next = Some(address);
-            }
             match outcome {
                 Ok(leader) => (next, logged) = (leader, None),
-                Err(error) if logged == Some(error.code) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "cannot report to the cluster; retrying");
-                    logged = Some(error.code);
+                    if self.latest.borrow().is_none() {
+                        self.obstacles.lock().insert(address.clone(), error.to_string());
+                    }
+                    Box::pin(self.follow_new_token(&address)).await;
+                    // Another process may be running, which a node finds out only over several attempts.
+                    next = (error.reason == Reason::InProgress).then_some(address);
+                    if logged.replace(error.code) != Some(error.code) {
+                        tracing::warn!(%error, "cannot report to the cluster; retrying");
+                    }
                 }
             }
             sleep(RETRY).await;
         }
+    }
+
+    /// Takes the seeds and the known storage nodes in turn.
+    fn next_contact(&self, turn: &mut usize) -> String {
+        let known = self.identity.lock().contacts.addresses.clone();
+        let mut all = [self.config.seeds.clone(), known].concat();
+        assert!(!all.is_empty(), "a restricted node needs a seed");
+        let at = *turn % all.len();
+        *turn += 1;
+        all.swap_remove(at)
     }
 
     async fn token(&self) -> Option<Token> {
@@ -358,20 +344,16 @@ impl Uplink {
     /// outdated token therefore never displaces an authority that works.
     async fn follow_new_token(&self, address: &str) {
         let Some(token) = self.token().await else { return };
-        let (known, authority) = (self.identity.lock().clone(), token.authority());
-        if known.known_token == token.fingerprint() || known.contacts.authority == authority {
-            return;
-        }
-        let dialled = timeout(QUICK_MAX, dial(address, known.keys.current(), authority)).await;
-        if matches!(dialled, Ok(Ok(_))) {
-            let mut identity = self.identity.lock();
-            identity.known_token = token.fingerprint();
-            identity.contacts.authority = authority;
-            identity.contacts.generation = 0;
+        let known = self.identity.lock().clone();
+        if known.is_outdated_by(&token) {
+            let dialled = dial(address, known.keys.current(), token.authority());
+            if matches!(timeout(QUICK_MAX, dialled).await, Ok(Ok(_))) {
+                self.identity.lock().trust(&token);
+            }
         }
     }
 
-    async fn join(&self, address: &str, unknown: ErrorBody) -> Result<(), ErrorBody> {
+    async fn join(&self, address: &str, unknown: ErrorBody) -> ApiResult<()> {
         let joined = match self.token().await {
             Some(token) => Box::pin(self.join_with_new_key(address, token)).await,
             None => Err(ErrorBody { remedy: "give it a --join-token-file".to_owned(), ..unknown }),
@@ -384,14 +366,12 @@ impl Uplink {
     }
 
     /// A join with the old key would also admit each copy of it, which a removal has locked out.
-    async fn join_with_new_key(&self, address: &str, token: Token) -> Result<(), ErrorBody> {
+    async fn join_with_new_key(&self, address: &str, token: Token) -> ApiResult<()> {
         let new = RestrictedKeys::generate();
         let new = new.map_err(|it| ErrorBody::new(ErrorCode::Internal, it.0, ""))?;
         let keys = self.joining.lock().get_or_insert(new).clone();
         let request = Request::Join { name: self.name.clone(), token };
-        self.call_with(keys.current(), address, Route::Control, &request, SLOW_MAX)
-            .await
-            .map(drop)?;
+        self.call_with(keys.current(), address, Route::Control, &request, SLOW_MAX).await?;
         self.identity.lock().keys = keys;
         Ok(())
     }
@@ -405,7 +385,7 @@ impl Uplink {
     }
 
     /// Reports for as long as the node at `address` leads, and returns the leader that it names.
-    async fn report_to(&self, address: &str) -> Result<Option<String>, ErrorBody> {
+    async fn report_to(&self, address: &str) -> ApiResult<Option<String>> {
         let (mut stream, mut reply) =
             self.call(address, Route::Control, &self.report(), QUICK_MAX).await?;
         loop {
@@ -438,12 +418,7 @@ impl Uplink {
         if has_rotated && let Some(token) = self.token().await {
             self.identity.lock().known_token = token.fingerprint();
         }
-        {
-            let mut identity = self.identity.lock();
-            if directory.contacts.generation >= identity.contacts.generation {
-                identity.contacts.clone_from(&directory.contacts);
-            }
-        }
+        self.identity.lock().adopt(&directory.contacts);
         self.store().await;
     }
 
@@ -479,15 +454,19 @@ impl Uplink {
         }
     }
 
-    async fn renew(&self) -> Result<(), ErrorBody> {
+    /// Returns the request for a new certificate if one is due, and the leader has answered last.
+    fn begin_renewal(&self) -> ApiResult<Option<SigningRequest>> {
         let begun = match self.latest.borrow().as_ref() {
             Some((_, Directory { node, key, contacts, leader: Leader::Here, .. })) => {
                 self.identity.lock().keys.begin_renewal(*node, *key, contacts.authority, now_s())
             }
             _ => Ok(None),
         };
-        let begun = begun.map_err(|it| ErrorBody::new(ErrorCode::Internal, it.0, ""))?;
-        let Some(request) = begun else { return Ok(()) };
+        begun.map_err(|it| ErrorBody::new(ErrorCode::Internal, it.0, ""))
+    }
+
+    async fn renew(&self) -> ApiResult<()> {
+        let Some(request) = self.begin_renewal()? else { return Ok(()) };
         // 1. Store the new key beside the old one. The next report retries a failed write.
         if !self.store().await {
             return Ok(());

@@ -9,8 +9,8 @@ mod reply;
 mod route;
 
 pub use gathered::Gathered;
-pub(crate) use input::encode_query;
 pub use input::{Call, Force, Input, Query, Since};
+pub(crate) use input::{encode_query, query};
 pub use paging::{PageKey, Pages};
 pub use promise::{Dependency, Promise};
 pub use reply::{Empty, Json, List, Null, Reply, Text};
@@ -18,7 +18,7 @@ pub use route::{Method, Needs, Route};
 
 use crate::{
     Service,
-    types::{ErrorBody, ErrorCode, Reason},
+    types::{ApiResult, ErrorBody, ErrorCode, Reason},
 };
 use axum::response::Response;
 use std::pin::Pin;
@@ -32,8 +32,11 @@ pub trait Documented {}
 #[cfg(not(test))]
 impl<T> Documented for T {}
 
-/// The result of an operation, as a node computes it.
-pub type ServiceFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ErrorBody>> + Send + 'a>>;
+/// An [`ApiResult`] that a `dyn` [`Service`] is computing.
+pub type ServiceFuture<'a, T> = Pin<Box<dyn Future<Output = ApiResult<T>> + Send + 'a>>;
+
+/// What an operation with this reply returns.
+pub type Value<R> = <R as Reply>::Value;
 
 /// A declared operation with its types erased, so that one copy of the router serves them all.
 #[derive(Debug)]
@@ -50,10 +53,9 @@ pub struct Operation {
 }
 
 /// The default of every service method, so that test doubles implement only what they need.
-pub(crate) fn not_implemented<'a, T: Send + 'a>(name: &str) -> ServiceFuture<'a, T> {
+pub(crate) fn not_implemented<T>(name: &str) -> ApiResult<T> {
     let message = format!("this server does not implement the operation {name}");
-    let error = ErrorBody::new(ErrorCode::NotFound, message, "").because(Reason::NoPath);
-    Box::pin(std::future::ready(Err(error)))
+    Err(ErrorBody::new(ErrorCode::NotFound, message, "").because(Reason::NoPath))
 }
 
 /// Expands a group of declarations into a service trait, client methods and an `OPERATIONS` table.
@@ -83,8 +85,31 @@ macro_rules! operations {
                 $($context: $Context,)*
                 $($query: <$Query as $crate::operation::Query>::Value,)?
                 $($body: $Body,)?
-            ) -> $crate::ServiceFuture<'_, <$Reply as $crate::operation::Reply>::Value> {
-                $crate::operation::not_implemented(stringify!($name))
+            ) -> impl Future<Output = $crate::types::ApiResult<$crate::operation::Value<$Reply>>> + Send {
+                async { $crate::operation::not_implemented(stringify!($name)) }
+            }
+        )+}
+
+        /// The same operations with boxed futures, which a `dyn` [`Service`](crate::Service) needs.
+        pub(crate) trait Boxed {$(
+            fn $name(
+                &self,
+                $($segment: String,)*
+                $($context: $Context,)*
+                $($query: <$Query as $crate::operation::Query>::Value,)?
+                $($body: $Body,)?
+            ) -> $crate::ServiceFuture<'_, $crate::operation::Value<$Reply>>;
+        )+}
+
+        impl<T: $Api> Boxed for T {$(
+            fn $name(
+                &self,
+                $($segment: String,)*
+                $($context: $Context,)*
+                $($query: <$Query as $crate::operation::Query>::Value,)?
+                $($body: $Body,)?
+            ) -> $crate::ServiceFuture<'_, $crate::operation::Value<$Reply>> {
+                Box::pin($Api::$name(self, $($segment,)* $($context,)* $($query,)? $($body,)?))
             }
         )+}
 
@@ -95,7 +120,7 @@ macro_rules! operations {
                 $($segment: &str,)*
                 $($query: <$Query as $crate::operation::Query>::Value,)?
                 $($body: &$Body,)?
-            ) -> Result<<$Reply as $crate::operation::Reply>::Value, $crate::client::ClientError> {
+            ) -> Result<$crate::operation::Value<$Reply>, $crate::client::ClientError> {
                 let request = $crate::client::Request::new($route)
                     $(.segment(stringify!($segment), $segment))*
                     $(.conditional(<$Context as $crate::operation::Input>::IS_PRECONDITION))*
@@ -106,7 +131,7 @@ macro_rules! operations {
                 #[inline(never)]
                 fn decode(
                     response: &hyper::Response<hyper::body::Bytes>,
-                ) -> serde_json::Result<<$Reply as $crate::operation::Reply>::Value> {
+                ) -> serde_json::Result<$crate::operation::Value<$Reply>> {
                     let value = <$Reply as $crate::operation::Reply>::decode(response.body());
                     let headers = response.headers();
                     value.map(|it| <$Reply as $crate::operation::Reply>::with_headers(it, headers))

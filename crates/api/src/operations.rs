@@ -34,43 +34,42 @@ pub mod trash;
 pub mod values;
 pub mod volumes;
 
-use crate::{
-    AccessControl, BackupApi, ClusterApi, DiagnosticsApi, DiskApi, HealthApi, NodeApi, ScheduleApi,
-    SecurityApi, SnapshotApi, TrashApi, ValueApi, VolumeApi, operation::Operation,
-};
+use crate::{AccessControl, operation::Operation};
 
-/// Everything that the server needs from a node.
+/// Everything that the server needs from a node. A type has it by implementing [`AccessControl`] and
+/// the trait of each group, such as [`crate::VolumeApi`].
+#[allow(private_bounds, reason = "only the router calls the boxed methods")]
 pub trait Service:
     AccessControl
-    + HealthApi
-    + ClusterApi
-    + VolumeApi
-    + TrashApi
-    + SnapshotApi
-    + BackupApi
-    + ScheduleApi
-    + NodeApi
-    + DiskApi
-    + SecurityApi
-    + DiagnosticsApi
-    + ValueApi
+    + health::Boxed
+    + cluster::Boxed
+    + volumes::Boxed
+    + trash::Boxed
+    + snapshots::Boxed
+    + backups::Boxed
+    + schedules::Boxed
+    + nodes::Boxed
+    + disks::Boxed
+    + security::Boxed
+    + diagnostics::Boxed
+    + values::Boxed
 {
 }
 
 impl<T> Service for T where
     T: AccessControl
-        + HealthApi
-        + ClusterApi
-        + VolumeApi
-        + TrashApi
-        + SnapshotApi
-        + BackupApi
-        + ScheduleApi
-        + NodeApi
-        + DiskApi
-        + SecurityApi
-        + DiagnosticsApi
-        + ValueApi
+        + health::Boxed
+        + cluster::Boxed
+        + volumes::Boxed
+        + trash::Boxed
+        + snapshots::Boxed
+        + backups::Boxed
+        + schedules::Boxed
+        + nodes::Boxed
+        + disks::Boxed
+        + security::Boxed
+        + diagnostics::Boxed
+        + values::Boxed
 {
 }
 

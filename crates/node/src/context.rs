@@ -1,5 +1,5 @@
-//! The shared handles that the management API, the metrics page and the peer service use.
-//! Controllers and frontends must not import this module, and take only the handles that they need.
+//! The shared handles that the management API and the peer service use. Controllers must not import
+//! this module, and take only the handles that they need.
 
 use crate::controllers::data_dir_monitor::DataDirFault;
 use holdfast_cluster::{Cluster, security::Security};

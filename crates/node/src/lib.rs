@@ -16,12 +16,18 @@
 //!  engine ─ SetProposal ─▶ proposals ─▶ metadata group ─▶ answer, once it is known
 //! ```
 //!
-//! The modules are layers, and each imports only from those before it (`tests/nodes/layers.rs`):
-//! `clock`, `config`, `error`, `uri`, `storage`, `peer`, `cluster`, `security`, `frontends`,
-//! `controllers`, `diagnostics`, `context`, `metrics`, `api`, `peer_service`, `recover`, `startup`,
-//! `agent`, `successor`.
+//! This crate wires the other crates of the control plane together. Its modules are layers, and
+//! each imports only from those before it (`tests/nodes/layers.rs`):
+//!
+//! 1. `controllers` watch the node's disks and data directory, and copy the catalogue.
+//! 2. `context` holds the handles that requests use.
+//! 3. `api` implements the management API.
+//! 4. `peer_service` answers other nodes.
+//! 5. [`recover`] forms a new metadata group on a stopped node.
+//! 6. `startup` opens, runs and shuts down the node.
+//! 7. `successor` checks that a new process could take over from a running node.
 
-pub mod api;
+mod api;
 mod context;
 mod controllers;
 mod peer_service;

@@ -71,10 +71,11 @@ impl PeerHandler for NodePeerHandler {
         from: RelayOrigin,
         stripe: StripeId,
     ) -> BoxFuture<'_, ()> {
+        let (context, connections) = (&self.context, &self.acceptor.control.connections);
         Box::pin(relay::admit(
-            &self.context.cluster,
-            &self.context.exports,
-            &self.acceptor.control.connections,
+            &context.cluster,
+            &context.exports,
+            connections,
             stream,
             from,
             stripe,

@@ -117,6 +117,26 @@ pub async fn survey(
     data: &DataDir,
     search_paths: SearchPaths<'_>,
 ) -> Result<RecoverySurvey, SurveyError> {
+    let (survey, key_store) = inspect(data, search_paths)?;
+    let (node, export) = (survey.node, survey.export());
+    let identity = NodeIdentity::new(node, PeerGate::new(key_store, Vec::new(), false));
+    identity.set_cluster(export.cluster);
+    let answers = recover::probe_voters(Arc::new(PeerPool::new(identity)), node, export).await;
+    let state = |id: &NodeId| match answers.get(id) {
+        _ if *id == node => VoterStatus::Here,
+        Some(true) => VoterStatus::Works,
+        Some(false) => VoterStatus::Answers,
+        None => VoterStatus::Silent,
+    };
+    let voters = export.voters().into_iter().map(|(id, at)| (id, (at, state(&id)))).collect();
+    Ok(RecoverySurvey { voters, ..survey })
+}
+
+/// Returns the survey without its voters, and the keys with which to probe them.
+fn inspect(
+    data: &DataDir,
+    search_paths: SearchPaths<'_>,
+) -> Result<(RecoverySurvey, KeyStore), SurveyError> {
     let node = data.node();
     let mut uncertain = Vec::new();
     let mut sources = match search_paths.file {
@@ -158,16 +178,6 @@ pub async fn survey(
                 .to_owned(),
         );
     }
-    let identity = NodeIdentity::new(node, PeerGate::new(key_store, Vec::new(), false));
-    identity.set_cluster(export.cluster);
-    let answer = recover::probe_voters(Arc::new(PeerPool::new(identity)), node, export).await;
-    let state = |id: &NodeId| match answer.get(id) {
-        _ if *id == node => VoterStatus::Here,
-        Some(true) => VoterStatus::Works,
-        Some(false) => VoterStatus::Answers,
-        None => VoterStatus::Silent,
-    };
-    let voters = export.voters().into_iter().map(|(id, at)| (id, (at, state(&id)))).collect();
     if !export.written.is_empty() {
         let written = &export.written;
         uncertain.push(format!(
@@ -205,7 +215,8 @@ pub async fn survey(
         ));
     }
     let keeps_store = stored.is_some() && replaced.is_none();
-    Ok(RecoverySurvey { node, keeps_store, sources, voters, uncertain, earliest })
+    let voters = BTreeMap::new();
+    Ok((RecoverySurvey { node, keeps_store, sources, voters, uncertain, earliest }, key_store))
 }
 
 impl RecoverySurvey {
@@ -224,10 +235,8 @@ impl RecoverySurvey {
         let count = |wanted: &[VoterStatus]| {
             self.voters.values().filter(|(_, voter)| wanted.contains(voter)).count()
         };
-        let (all, there) = (
-            self.voters.len(),
-            count(&[VoterStatus::Here, VoterStatus::Works, VoterStatus::Answers]),
-        );
+        let all = self.voters.len();
+        let there = count(&[VoterStatus::Here, VoterStatus::Works, VoterStatus::Answers]);
         if count(&[VoterStatus::Works]) > 0 {
             return Some(
                 "the metadata group is working without this node; start the node and it will rejoin".to_owned(),

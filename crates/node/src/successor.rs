@@ -108,20 +108,13 @@ impl Successor {
         if status.is_restricted() {
             let dir = self.config.data_dir.clone();
             let read = spawn_blocking(move || Identity::read(&dir).map(drop).map_err(Box::new));
-            return read
-                .await
-                .map_err(|_| TakeoverError::Unfinished)?
-                .map_err(TakeoverError::Start);
+            return Ok(read.await.map_err(|_| TakeoverError::Unfinished)??);
         }
         // A node outside a cluster serves nothing.
         if status.cluster.id.is_none() {
             return Ok(());
         }
-        if let Some(level) = status.feature_level.as_ref().map(|it| it.current)
-            && level > FeatureLevel::NEWEST.get()
-        {
-            return Err(TakeoverError::Level(level));
-        }
+        check_level(&status)?;
         let config = self.config.clone();
         let checked = spawn_blocking(move || check_storage(&config, &status).map(|()| status));
         let status = checked.await.map_err(|_| TakeoverError::Unfinished)??;
@@ -138,18 +131,7 @@ impl Successor {
         let export = CatalogueExport::from_text(&self.predecessor.export_cluster().await?.text)?;
         let needed = match self.predecessor.wrapping_keys().await {
             // A node before release 0.8 shows that it has a key only by serving a volume.
-            Err(ClientError::Refused(it)) if it.reason == Reason::NoPath => {
-                let is_served_here = |volume: &&VolumeStatus| {
-                    volume.state == VolumeState::Serving
-                        && volume.attached.as_ref().is_some_and(|it| it.node == status.name)
-                };
-                status
-                    .volumes
-                    .iter()
-                    .filter(is_served_here)
-                    .filter_map(|it| it.wrapped_by.clone())
-                    .collect()
-            }
+            Err(ClientError::Refused(it)) if it.reason == Reason::NoPath => served_keys(status),
             keys => keys?.available,
         };
         let keyring = Keyring::new(self.config.security.wrapping_keys.clone());
@@ -160,6 +142,22 @@ impl Successor {
         }
         Ok(())
     }
+}
+
+fn check_level(status: &Status) -> Result<(), TakeoverError> {
+    match status.feature_level.as_ref().map(|it| it.current) {
+        Some(level) if level > FeatureLevel::NEWEST.get() => Err(TakeoverError::Level(level)),
+        _ => Ok(()),
+    }
+}
+
+/// The wrapping keys of the volumes that the predecessor serves.
+fn served_keys(status: &Status) -> Vec<String> {
+    let is_served_here = |volume: &&VolumeStatus| {
+        volume.state == VolumeState::Serving
+            && volume.attached.as_ref().is_some_and(|it| it.node == status.name)
+    };
+    status.volumes.iter().filter(is_served_here).filter_map(|it| it.wrapped_by.clone()).collect()
 }
 
 /// Checks the data directory and the disks. This call blocks.

@@ -21,11 +21,8 @@ impl Client {
             let message = format!(
                 "the node runs release {version}, which does not support preconditions on this operation"
             );
-            let refused = ErrorBody::new(
-                ErrorCode::Conflict,
-                message,
-                "upgrade it, or send the request to a node with a later release",
-            );
+            let remedy = "upgrade it, or send the request to a node with a later release";
+            let refused = ErrorBody::new(ErrorCode::Conflict, message, remedy);
             return Err(ClientError::Refused(refused.because(Reason::OldRelease)));
         }
         Ok(query(&self.expect))

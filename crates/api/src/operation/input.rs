@@ -143,6 +143,29 @@ pub trait Query {
     fn describe(description: &mut crate::document::Description);
 }
 
+/// Implements [`Query`] for a flat struct of optional parameters.
+macro_rules! query {
+    ($Type:ident, $remedy:literal) => {
+        impl $crate::operation::Query for $Type {
+            type Value = Self;
+
+            fn encode(value: Self) -> String {
+                $crate::operation::encode_query(&value)
+            }
+
+            fn decode(call: &$crate::operation::Call<'_>) -> $crate::types::ApiResult<Self> {
+                call.query($remedy)
+            }
+
+            #[cfg(test)]
+            fn describe(description: &mut $crate::document::Description) {
+                description.query::<Self>();
+            }
+        }
+    };
+}
+pub(crate) use query;
+
 /// Encodes the fields of a flat struct as a query string, and omits those that are `None`.
 pub(crate) fn encode_query(fields: &impl serde::Serialize) -> String {
     let fields = serde_json::to_value(fields).unwrap_or_default();

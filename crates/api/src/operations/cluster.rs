@@ -2,9 +2,9 @@
 
 use crate::{
     Caller,
-    operation::{Call, Json, PageKey, Pages, Query, Route, Since, encode_query, operations},
+    operation::{Json, PageKey, Pages, Route, Since, operations, query},
     types::{
-        ClusterExport, ErrorBody, Event, MovePlan, RebalanceCluster,
+        ClusterExport, Event, MovePlan, RebalanceCluster,
         Role::{self, Operator, User, Viewer},
         Status, Version, ZoneRule,
     },
@@ -93,22 +93,10 @@ pub struct CapacityQuery {
     pub reserve: Option<bool>,
 }
 
-impl Query for CapacityQuery {
-    type Value = Self;
-
-    fn encode(volumes: Self) -> String {
-        encode_query(&volumes)
-    }
-
-    fn decode(call: &Call<'_>) -> Result<Self, ErrorBody> {
-        call.query("give replicas=, min_replicas=, stripes=, tags=, zones=, reserve= or nothing")
-    }
-
-    #[cfg(test)]
-    fn describe(description: &mut crate::document::Description) {
-        description.query::<Self>();
-    }
-}
+query!(
+    CapacityQuery,
+    "give replicas=, min_replicas=, stripes=, tags=, zones=, reserve= or nothing"
+);
 
 /// The room for new volumes of one kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

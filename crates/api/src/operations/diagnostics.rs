@@ -2,9 +2,9 @@
 //! web console.
 
 use crate::{
-    operation::{Call, Json, Query, Route, encode_query, operations},
+    operation::{Json, Route, operations, query},
     types::{
-        Activity, ErrorBody, Explanation, HealthSummary,
+        Activity, Explanation, HealthSummary,
         Role::{Operator, Viewer},
     },
 };
@@ -69,21 +69,7 @@ pub enum ActivitySort {
     InFlight,
 }
 
-impl Query for ActivityFilter {
-    type Value = Self;
-
-    fn encode(filter: Self) -> String {
-        encode_query(&filter)
-    }
-
-    fn decode(call: &Call<'_>) -> Result<Self, ErrorBody> {
-        call.query(
-            "give volume=NAME, top=NUMBER, sort=iops|throughput|latency|in-flight or nothing",
-        )
-    }
-
-    #[cfg(test)]
-    fn describe(description: &mut crate::document::Description) {
-        description.query::<Self>();
-    }
-}
+query!(
+    ActivityFilter,
+    "give volume=NAME, top=NUMBER, sort=iops|throughput|latency|in-flight or nothing"
+);

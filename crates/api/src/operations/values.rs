@@ -1,11 +1,8 @@
 //! Lets a client with forms, such as the console, use the parsers of the command line (ADR 0116).
 
 use crate::{
-    operation::{Call, Json, Query, Route, encode_query, operations},
-    types::{
-        ErrorBody,
-        Role::{Operator, Viewer},
-    },
+    operation::{Json, Route, operations, query},
+    types::Role::{Operator, Viewer},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -56,19 +53,4 @@ pub struct ParsedValues {
     pub selector: BTreeMap<String, String>,
 }
 
-impl Query for TypedValues {
-    type Value = Self;
-
-    fn encode(typed: Self) -> String {
-        encode_query(&typed)
-    }
-
-    fn decode(call: &Call<'_>) -> Result<Self, ErrorBody> {
-        call.query("give size=, rate=, duration=, tags= or scope=")
-    }
-
-    #[cfg(test)]
-    fn describe(description: &mut crate::document::Description) {
-        description.query::<Self>();
-    }
-}
+query!(TypedValues, "give size=, rate=, duration=, tags= or scope=");

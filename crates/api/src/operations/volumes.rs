@@ -1,9 +1,9 @@
 //! Operations on volumes, and their request bodies.
 
 use crate::{
-    operation::{Call, Json, Null, PageKey, Pages, Query, Route, encode_query, operations},
+    operation::{Json, Null, PageKey, Pages, Route, operations, query},
     types::{
-        ChangeSettings, ErrorBody, Expect, RecoverVolume, Recovery,
+        ChangeSettings, Expect, RecoverVolume, Recovery,
         Role::{Operator, User, Viewer},
         SetPlacement, SetQos, SettingsChanged, StrayVolume, VerifyReport, VolumePatch,
         VolumeSource, VolumeStatus,
@@ -334,22 +334,7 @@ pub struct VolumeSearch {
     pub limit: Option<usize>,
 }
 
-impl Query for VolumeSearch {
-    type Value = Self;
-
-    fn encode(search: Self) -> String {
-        encode_query(&search)
-    }
-
-    fn decode(call: &Call<'_>) -> Result<Self, ErrorBody> {
-        call.query("give text=, offset=, limit= or nothing")
-    }
-
-    #[cfg(test)]
-    fn describe(description: &mut crate::document::Description) {
-        description.query::<Self>();
-    }
-}
+query!(VolumeSearch, "give text=, offset=, limit= or nothing");
 
 /// A page of the volumes that match a search.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use crate::{
     AuditEvent, Caller, Service,
     operation::{Call, Method, Operation, Promise, Route},
     operations,
-    types::{ErrorBody, ErrorCode, Reason, Role},
+    types::{ApiResult, ErrorBody, ErrorCode, Reason, Role},
 };
 use axum::{
     Extension, Json, Router,
@@ -98,20 +98,18 @@ impl Target {
         }
     }
 
-    async fn invoke(self, service: &dyn Service, call: &Call<'_>) -> Result<Response, ErrorBody> {
+    async fn invoke(self, service: &dyn Service, call: &Call<'_>) -> ApiResult<Response> {
         match self {
             Self::Operation(operation) => {
                 service.offers(operation.id)?;
                 service.wait_for_start(call.route.needs).await?;
                 match ((operation.invoke)(service, call).await, call.caller) {
-                    (Err(error), Some(caller)) => Err(service
-                        .name_faults(
-                            error,
-                            operation.promise.dependencies,
-                            call.named(),
-                            caller.role,
-                        )
-                        .await),
+                    (Err(error), Some(caller)) => {
+                        let dependencies = operation.promise.dependencies;
+                        Err(service
+                            .name_faults(error, dependencies, call.named(), caller.role)
+                            .await)
+                    }
                     (outcome, _) => outcome,
                 }
             }
@@ -135,7 +133,7 @@ async fn handle(
     template: &'static str,
     connection: ConnectionContext,
     request: Request,
-) -> Result<Response, ErrorBody> {
+) -> ApiResult<Response> {
     // hyper enforces its own limit only on a header that arrives in several reads.
     let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
     if fields.sum::<usize>() > HEADER_BYTES_MAX {
@@ -199,7 +197,7 @@ async fn handle(
     joined.map_err(|failed| ErrorBody::new(ErrorCode::Internal, failed.to_string(), ""))?
 }
 
-fn authorize(caller: &Caller, call: &Call<'_>) -> Result<(), ErrorBody> {
+fn authorize(caller: &Caller, call: &Call<'_>) -> ApiResult<()> {
     let route = &call.route;
     // The parameter is compared without decoding, because a volume's name never needs
     // percent-encoding.
@@ -225,13 +223,10 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(token)
 }
 
-async fn read_body(body: Body) -> Result<Bytes, ErrorBody> {
+async fn read_body(body: Body) -> ApiResult<Bytes> {
     let too_large = || {
-        ErrorBody::new(
-            ErrorCode::TooLarge,
-            format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes"),
-            "",
-        )
+        let message = format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes");
+        ErrorBody::new(ErrorCode::TooLarge, message, "")
     };
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(too_large());

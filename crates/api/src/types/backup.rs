@@ -1,8 +1,8 @@
 //! Backup targets, the backups in them, and backup schedules. Times are in milliseconds since the
 //! Unix epoch.
 
-use super::{ErrorBody, StoredVolume, snapshot::query};
-use crate::operation::{Call, Query, encode_query};
+use super::StoredVolume;
+use crate::operation::query;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 

@@ -1,7 +1,7 @@
 //! The preview of a deletion of snapshots.
 
-use super::{ErrorBody, SnapshotStatus, snapshot::query};
-use crate::operation::{Call, Query, encode_query};
+use super::{ErrorBody, SnapshotStatus};
+use crate::operation::query;
 use serde::{Deserialize, Serialize};
 
 /// Selects the snapshots of a preview.

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The result of an operation, as a node computes it.
+pub type ApiResult<T> = Result<T, ErrorBody>;
+
 /// The body of every error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]

@@ -1,7 +1,6 @@
 //! Preconditions of a change to a volume.
 
-use super::{ErrorBody, snapshot::query};
-use crate::operation::{Call, Query, encode_query};
+use crate::operation::query;
 use serde::{Deserialize, Serialize};
 
 /// Preconditions in the query of an operation that changes a volume. They keep a delayed or

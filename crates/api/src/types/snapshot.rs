@@ -1,7 +1,6 @@
 //! Snapshots, snapshot groups, schedules, and the sources of clones.
 
-use super::ErrorBody;
-use crate::operation::{Call, Query, encode_query};
+use crate::operation::query;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -261,29 +260,6 @@ pub struct CloneOrigin {
     /// The id of the snapshot; absent for a clone of the volume's current data.
     pub snapshot_id: Option<String>,
 }
-
-/// Implements [`Query`] for a flat struct of optional parameters.
-macro_rules! query {
-    ($Type:ident, $remedy:literal) => {
-        impl Query for $Type {
-            type Value = Self;
-
-            fn encode(value: Self) -> String {
-                encode_query(&value)
-            }
-
-            fn decode(call: &Call<'_>) -> Result<Self, ErrorBody> {
-                call.query($remedy)
-            }
-
-            #[cfg(test)]
-            fn describe(description: &mut crate::document::Description) {
-                description.query::<Self>();
-            }
-        }
-    };
-}
-pub(super) use query;
 
 query!(SnapshotFilter, "give volume=, volume_id=, name=, limit=, continue= or nothing");
 query!(SnapshotDetail, "give usage=true or nothing");

@@ -3,23 +3,24 @@
 use super::{ApiService, grants};
 use crate::context::NodeContext;
 use holdfast_api::{
-    AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin, SecurityApi,
-    ServerConfig, ServiceFuture,
+    AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, NamedObjects, RequestOrigin,
+    SecurityApi, ServerConfig, ServiceFuture,
     operation::{Dependency, Gathered, Needs},
     types::{
-        AuditEntry, CreateClient, CreateToken, ErrorBody, ErrorCode, GrantStatus, NewClient,
-        NewToken, Rewrapped, Role, Secured, SecurityStatus,
+        ApiResult, AuditEntry, CreateClient, CreateToken, ErrorBody, ErrorCode, GrantStatus,
+        NewClient, NewToken, Rewrapped, Role, Secured, SecurityStatus,
     },
 };
 use holdfast_cluster::{
-    NodeStates, PROPOSE_MAX, Scope,
+    Cluster, NodeStates, Scope,
     api::errors,
     name_of,
     peer::{self, PeerQuery},
     security::{self, TokenRejection, audit::AUDIT_MAX, expiry, key_rotation, volume_keys},
 };
 use holdfast_local::clock::merge_logs;
-use holdfast_trust::{Authority, Right};
+use holdfast_protect::backups::api::targets;
+use holdfast_trust::{Authority, Grant, Right};
 use holdfast_volumes::formation;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -33,11 +34,11 @@ impl AccessControl for ApiService {
     }
 
     fn advertised(&self) -> &str {
-        &self.context.cluster.me.api
+        &self.cluster.me.api
     }
 
-    fn identify(&self, origin: RequestOrigin, token: Option<&str>) -> Result<Caller, ErrorBody> {
-        let (security, catalogue) = (&self.context.security, self.context.cluster.catalogue());
+    fn identify(&self, origin: RequestOrigin, token: Option<&str>) -> ApiResult<Caller> {
+        let (security, catalogue) = (&self.context.security, self.cluster.catalogue());
         let authenticated = match (origin, token) {
             (RequestOrigin::Socket(Some(uid)), _) => {
                 return Ok(Caller::admin(format!("uid {uid}")));
@@ -46,7 +47,7 @@ impl AccessControl for ApiService {
             _ if !security.gate.is_secure() => return Ok(Caller::admin("anybody")),
             (RequestOrigin::Tls(from), Some(token)) => {
                 // A node without the catalogue would call every token unknown.
-                if catalogue.node(self.context.cluster.me.id).is_none() {
+                if catalogue.node(self.cluster.me.id).is_none() {
                     self.readiness.check(Needs::Catalogue)?;
                 }
                 security.authenticate_token(&catalogue, token.parse(), from.ip())
@@ -58,13 +59,12 @@ impl AccessControl for ApiService {
                 return Err(ErrorBody::new(ErrorCode::Unauthorized, message, remedy));
             }
         };
-        let (name, grant) = authenticated.map_err(|rejection| match rejection {
-            TokenRejection::Bad(_) => {
-                ErrorBody::new(ErrorCode::Unauthorized, rejection.to_string(), "")
-            }
-            TokenRejection::RateLimited => {
-                ErrorBody::new(ErrorCode::TooManyTries, rejection.to_string(), "")
-            }
+        let (name, grant) = authenticated.map_err(|rejection| {
+            let code = match rejection {
+                TokenRejection::Bad(_) => ErrorCode::Unauthorized,
+                TokenRejection::RateLimited => ErrorCode::TooManyTries,
+            };
+            ErrorBody::new(code, rejection.to_string(), "")
         })?;
         let volume = match grant.right {
             Right::User(volume) => grants::volume_name(&catalogue, volume),
@@ -82,10 +82,10 @@ impl AccessControl for ApiService {
         &self,
         error: ErrorBody,
         dependencies: &'static [Dependency],
-        named: holdfast_api::NamedObjects,
+        named: NamedObjects,
         role: Role,
     ) -> GuardFuture<'_, ErrorBody> {
-        Box::pin(self.context.health.with_faults(error, dependencies, named, role))
+        Box::pin(self.health.with_faults(error, dependencies, named, role))
     }
 
     fn audit_refusal(&self, event: AuditEvent, why: &str) {
@@ -103,164 +103,143 @@ impl AccessControl for ApiService {
 
 #[deny(clippy::missing_trait_methods)]
 impl SecurityApi for ApiService {
-    fn security(&self) -> ServiceFuture<'_, SecurityStatus> {
-        Box::pin(async { Ok(status(&self.context).await) })
+    async fn security(&self) -> ApiResult<SecurityStatus> {
+        Ok(status(&self.context).await)
     }
 
-    fn audit(&self, since_ms: u64) -> ServiceFuture<'_, Gathered<AuditEntry>> {
-        Box::pin(async move {
-            let cluster = &self.context.cluster;
-            let (mut all, mut unanswered) = (Vec::new(), Vec::new());
-            for (node, answer) in cluster.query_all(PeerQuery::Audit { since_ms }, AUDIT_MAX).await
-            {
-                if let Ok(peer::PeerResponse::Audit(entries)) = answer {
-                    all.push(entries.into_iter().map(AuditEntry::from).collect::<Vec<_>>());
-                } else {
-                    unanswered.push(name_of(cluster, node));
-                }
+    async fn audit(&self, since_ms: u64) -> ApiResult<Gathered<AuditEntry>> {
+        let cluster = &self.cluster;
+        let (mut all, mut unanswered) = (Vec::new(), Vec::new());
+        for (node, answer) in cluster.query_all(PeerQuery::Audit { since_ms }, AUDIT_MAX).await {
+            if let Ok(peer::PeerResponse::Audit(entries)) = answer {
+                all.push(entries.into_iter().map(AuditEntry::from).collect::<Vec<_>>());
+            } else {
+                unanswered.push(name_of(cluster, node));
             }
-            unanswered.sort();
-            let items = merge_logs(all, cluster.clock.read().now_s, |entry| entry.at_ms);
-            Ok(Gathered { items, unanswered: Some(unanswered) })
-        })
+        }
+        unanswered.sort();
+        let items = merge_logs(all, cluster.clock.read().now_s, |entry| entry.at_ms);
+        Ok(Gathered { items, unanswered: Some(unanswered) })
     }
 
-    fn secure_cluster(&self, origin: RequestOrigin) -> ServiceFuture<'_, Secured> {
-        Box::pin(async move {
-            let context = &self.context;
-            let mut left_out = None;
-            if generation(context).await? == 0 {
-                left_out = formation::wait_for_nodes(&context.cluster).await;
-                renew(context, 0).await?;
+    async fn secure_cluster(&self, origin: RequestOrigin) -> ApiResult<Secured> {
+        let context = &self.context;
+        let mut left_out = None;
+        if generation(context).await? == 0 {
+            left_out = formation::wait_for_nodes(&context.cluster).await;
+            renew(context, 0).await?;
+        }
+        let mut token = None;
+        if issues_admin_token(&self.cluster, origin) {
+            let admin = CreateToken { role: Role::Admin, ..CreateToken::default() };
+            token = Some(grants::create_token(context, admin).await?.token);
+        }
+        let mut security = status(context).await;
+        security.warnings.extend(left_out);
+        Ok(Secured { security, token })
+    }
+
+    async fn rotate_keys(&self) -> ApiResult<Secured> {
+        renew(&self.context, require_secure(generation(&self.context).await?)?).await?;
+        Ok(Secured { security: status(&self.context).await, token: None })
+    }
+
+    async fn rewrap(&self) -> ApiResult<Vec<Rewrapped>> {
+        let context = &self.context;
+        generation(context).await?;
+        let nodes: Vec<_> = context.cluster.summaries().await.into_keys().collect();
+        let (catalogue, mut all) = (context.cluster.catalogue(), Vec::new());
+        for volume in catalogue.volumes() {
+            let Some(old) = catalogue.wrapped_key(volume.id) else { continue };
+            let new = volume_keys::rewrap(&context.security, volume.id, old, &nodes).await;
+            // The key of a volume that was deleted meanwhile would look damaged.
+            if new.is_err() && context.cluster.catalogue().wrapped_key(volume.id).is_none() {
+                continue;
             }
-            let catalogue = context.cluster.catalogue();
-            let has_admin = catalogue.grants().iter().any(|(_, it)| {
-                it.right == Right::Admin && it.until_s > context.cluster.clock.read().reached_s()
+            let wrapped_by = holdfast_keys::wrapped_by(new.as_deref().unwrap_or(old));
+            all.push(Rewrapped {
+                volume: volume.name.to_string(),
+                wrapped_by,
+                failure: new.err().map(|error| error.to_string()),
             });
-            let mut token = None;
-            if origin.is_private() && !has_admin {
-                let admin = CreateToken { role: Role::Admin, ..CreateToken::default() };
-                token = Some(grants::create_token(context, admin).await?.token);
-            }
-            let mut security = status(context).await;
-            security.warnings.extend(left_out);
-            Ok(Secured { security, token })
-        })
+        }
+        all.sort_by(|a, b| a.volume.cmp(&b.volume));
+        all.extend(targets::rewrap(&self.backups, &nodes).await);
+        Ok(all)
     }
 
-    fn rotate_keys(&self) -> ServiceFuture<'_, Secured> {
-        Box::pin(async {
-            match generation(&self.context).await? {
-                0 => return Err(not_secure()),
-                from => renew(&self.context, from).await?,
-            }
-            Ok(Secured { security: status(&self.context).await, token: None })
-        })
+    async fn tokens(&self) -> ApiResult<Vec<GrantStatus>> {
+        Ok(grants::list(&self.cluster, GrantKind::Token))
     }
 
-    fn rewrap(&self) -> ServiceFuture<'_, Vec<Rewrapped>> {
-        Box::pin(async {
-            let context = &self.context;
-            generation(context).await?;
-            let nodes: Vec<_> = context.cluster.summaries().await.into_keys().collect();
-            let (catalogue, mut all) = (context.cluster.catalogue(), Vec::new());
-            for volume in catalogue.volumes() {
-                let Some(old) = catalogue.wrapped_key(volume.id) else { continue };
-                let new = volume_keys::rewrap(&context.security, volume.id, old, &nodes).await;
-                // The key of a volume that was deleted meanwhile would look damaged.
-                if new.is_err() && context.cluster.catalogue().wrapped_key(volume.id).is_none() {
-                    continue;
-                }
-                let wrapped_by = holdfast_keys::wrapped_by(new.as_deref().unwrap_or(old));
-                all.push(Rewrapped {
-                    volume: volume.name.to_string(),
-                    wrapped_by,
-                    failure: new.err().map(|error| error.to_string()),
-                });
-            }
-            all.sort_by(|a, b| a.volume.cmp(&b.volume));
-            all.extend(
-                holdfast_protect::backups::api::targets::rewrap(&context.backups, &nodes).await,
-            );
-            Ok(all)
-        })
+    async fn clients(&self) -> ApiResult<Vec<GrantStatus>> {
+        Ok(grants::list(&self.cluster, GrantKind::Client))
     }
 
-    fn tokens(&self) -> ServiceFuture<'_, Vec<GrantStatus>> {
-        Box::pin(async move { Ok(grants::list(&self.context.cluster, GrantKind::Token)) })
+    async fn create_token(&self, create: CreateToken) -> ApiResult<NewToken> {
+        grants::create_token(&self.context, create).await
     }
 
-    fn clients(&self) -> ServiceFuture<'_, Vec<GrantStatus>> {
-        Box::pin(async move { Ok(grants::list(&self.context.cluster, GrantKind::Client)) })
+    async fn create_client(&self, create: CreateClient) -> ApiResult<NewClient> {
+        grants::create_client(&self.context, create).await
     }
 
-    fn create_token(&self, create: CreateToken) -> ServiceFuture<'_, NewToken> {
-        Box::pin(grants::create_token(&self.context, create))
+    async fn revoke_token(&self, name: String) -> ApiResult<()> {
+        grants::revoke(&self.context, GrantKind::Token, name).await
     }
 
-    fn create_client(&self, create: CreateClient) -> ServiceFuture<'_, NewClient> {
-        Box::pin(grants::create_client(&self.context, create))
+    async fn revoke_client(&self, name: String) -> ApiResult<()> {
+        grants::revoke(&self.context, GrantKind::Client, name).await
     }
+}
 
-    fn revoke_token(&self, name: String) -> ServiceFuture<'_, ()> {
-        Box::pin(grants::revoke(&self.context, GrantKind::Token, name))
-    }
-
-    fn revoke_client(&self, name: String) -> ServiceFuture<'_, ()> {
-        Box::pin(grants::revoke(&self.context, GrantKind::Client, name))
-    }
+/// Whether the caller who secures the cluster gets its first admin token.
+fn issues_admin_token(cluster: &Cluster, origin: RequestOrigin) -> bool {
+    let is_admin =
+        |it: &Grant| it.right == Right::Admin && it.until_s > cluster.clock.read().reached_s();
+    let has_admin = cluster.catalogue().grants().iter().any(|(_, grant)| is_admin(grant));
+    origin.is_private() && !has_admin
 }
 
 pub(super) fn not_secure() -> ErrorBody {
-    ErrorBody::new(
-        ErrorCode::Conflict,
-        "the cluster is not secure, and has no keys",
-        "run `holdfast cluster secure` first",
-    )
+    let message = "the cluster is not secure, and has no keys";
+    ErrorBody::new(ErrorCode::Conflict, message, "run `holdfast cluster secure` first")
+}
+
+/// Refuses the key generation of a cluster that has no keys.
+pub(super) fn require_secure(generation: u64) -> ApiResult<u64> {
+    if generation == 0 { Err(not_secure()) } else { Ok(generation) }
 }
 
 /// Brings the local catalogue and key store up to date, and returns the cluster's key generation.
-pub(super) async fn generation(context: &NodeContext) -> Result<u64, ErrorBody> {
-    context
-        .cluster
-        .meta
-        .read_barrier(PROPOSE_MAX)
-        .await
-        .map_err(|error| errors::refused(&context.cluster, error))?;
+pub(super) async fn generation(context: &NodeContext) -> ApiResult<u64> {
+    errors::catch_up(&context.cluster).await?;
     security::follow(&context.security)
         .await
         .map_err(|cause| ErrorBody::new(ErrorCode::Unavailable, cause.to_string(), ""))?;
     Ok(context.cluster.catalogue().trust_store().generation())
 }
 
-async fn renew(context: &NodeContext, from: u64) -> Result<(), ErrorBody> {
+async fn renew(context: &NodeContext, from: u64) -> ApiResult<()> {
     const REMEDY: &str = "start that node with this release, or remove it (holdfast node remove)";
-    if let Some((node, cause)) = security::propagate(&context.security).await.pop_first() {
-        let message = format!(
-            "every node must take part in a key change, but {} cannot: {cause}",
-            name_of(&context.cluster, node)
-        );
+    let (cluster, security) = (&context.cluster, &context.security);
+    if let Some((node, cause)) = security::propagate(security).await.pop_first() {
+        let node = name_of(cluster, node);
+        let message =
+            format!("every node must take part in a key change, but {node} cannot: {cause}");
         return Err(ErrorBody::new(ErrorCode::Unavailable, message, REMEDY));
     }
-    let Ok(renewed) = timeout(RENEW_MAX, key_rotation::renew(&context.security, from)).await else {
-        let message = format!(
-            "the key change is still in progress, waiting for {}",
-            key_rotation::waits_for(&context.cluster).join(", ")
-        );
-        return Err(ErrorBody::new(
-            ErrorCode::Timeout,
-            message,
-            "see `holdfast status`, and the log of that node",
-        ));
+    let Ok(renewed) = timeout(RENEW_MAX, key_rotation::renew(security, from)).await else {
+        let nodes = key_rotation::waits_for(cluster).join(", ");
+        let message = format!("the key change is still in progress, waiting for {nodes}");
+        let remedy = "see `holdfast status`, and the log of that node";
+        return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
     };
     renewed.map_err(|cause| {
         ErrorBody::new(ErrorCode::Timeout, cause.to_string(), "see `holdfast status`")
     })?;
-    context
-        .cluster
-        .events
-        .record(format!("cluster: switched to new keys, generation {}", from + 1));
-    security::propagate(&context.security).await;
+    cluster.events.record(format!("cluster: switched to new keys, generation {}", from + 1));
+    security::propagate(security).await;
     Ok(())
 }
 
@@ -271,23 +250,20 @@ async fn status(context: &NodeContext) -> SecurityStatus {
 
 /// `states` must include the nodes' exposure.
 pub(super) fn status_of(context: &NodeContext, states: &NodeStates) -> SecurityStatus {
-    let mut warnings = Vec::new();
+    let (cluster, mut warnings) = (&context.cluster, Vec::new());
     for (node, state) in &states.known {
-        let name = name_of(&context.cluster, *node);
+        let name = name_of(cluster, *node);
         warnings.extend(state.exposure.iter().map(|exposure| format!("{name}: {exposure}")));
     }
     warnings.sort();
     let key_store = context.security.gate.key_store();
-    let trust_store = key_store.trust_store();
+    let (trust_store, now_s) = (key_store.trust_store(), cluster.clock.read().reached_s());
     SecurityStatus {
         secure: trust_store.is_secure(),
         generation: trust_store.generation(),
         authority: trust_store.authority().map(Authority::pem),
-        waits_for: key_rotation::waits_for(&context.cluster),
+        waits_for: key_rotation::waits_for(cluster),
         warnings,
-        expiry_warnings: expiry::warnings(
-            context.cluster.catalogue().grants(),
-            context.cluster.clock.read().reached_s(),
-        ),
+        expiry_warnings: expiry::warnings(cluster.catalogue().grants(), now_s),
     }
 }

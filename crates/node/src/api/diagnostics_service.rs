@@ -2,25 +2,25 @@
 
 use super::ApiService;
 use holdfast_api::{
-    DiagnosticsApi, ServiceFuture,
-    types::{Activity, ActivityFilter, Explanation, HealthSummary},
+    DiagnosticsApi,
+    types::{Activity, ActivityFilter, ApiResult, Explanation, HealthSummary},
 };
 
 #[deny(clippy::missing_trait_methods)]
 impl DiagnosticsApi for ApiService {
-    fn activity(&self, filter: ActivityFilter) -> ServiceFuture<'_, Activity> {
-        Box::pin(self.context.health.activity(filter))
+    async fn activity(&self, filter: ActivityFilter) -> ApiResult<Activity> {
+        self.health.activity(filter).await
     }
 
-    fn health_summary(&self) -> ServiceFuture<'_, HealthSummary> {
-        Box::pin(async { Ok(self.context.health.summary().await) })
+    async fn health_summary(&self) -> ApiResult<HealthSummary> {
+        Ok(self.health.summary().await)
     }
 
-    fn explain_cluster(&self) -> ServiceFuture<'_, Explanation> {
-        Box::pin(async { Ok(self.context.health.explain_cluster().await) })
+    async fn explain_cluster(&self) -> ApiResult<Explanation> {
+        Ok(self.health.explain_cluster().await)
     }
 
-    fn explain_volume(&self, name: String) -> ServiceFuture<'_, Explanation> {
-        Box::pin(async move { self.context.health.explain_volume(&name).await })
+    async fn explain_volume(&self, name: String) -> ApiResult<Explanation> {
+        self.health.explain_volume(&name).await
     }
 }

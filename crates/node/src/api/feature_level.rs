@@ -3,7 +3,7 @@
 use crate::context::NodeContext;
 use holdfast_api::{
     standby::Waiting,
-    types::{ErrorBody, ErrorCode, FeatureLevelStatus, RaiseLevel, Reason},
+    types::{ApiResult, ErrorBody, ErrorCode, FeatureLevelStatus, RaiseLevel, Reason},
 };
 use holdfast_cluster::{Cluster, PROPOSE_MAX, api::errors};
 use holdfast_meta::FeatureLevel;
@@ -22,10 +22,7 @@ pub(super) async fn status(cluster: &Cluster) -> FeatureLevelStatus {
     }
 }
 
-pub(super) async fn raise(
-    cluster: &Cluster,
-    raise: RaiseLevel,
-) -> Result<FeatureLevelStatus, ErrorBody> {
+pub(super) async fn raise(cluster: &Cluster, raise: RaiseLevel) -> ApiResult<FeatureLevelStatus> {
     // A member of the Raft group that never registered has only its id.
     let node = |text: &String| {
         errors::node(cluster, Some(text)).or_else(|unknown| text.parse().map_err(|_| unknown))
@@ -38,7 +35,7 @@ pub(super) async fn raise(
 
 /// Fails while a standby waits whose release cannot run at the cluster's level. Such a standby does
 /// not check that itself, but it is ready only if this node is (ADR 0104).
-pub(super) async fn refuse_outdated_standby(context: &NodeContext) -> Result<(), ErrorBody> {
+pub(super) async fn refuse_outdated_standby(context: &NodeContext) -> ApiResult<()> {
     let (level, dir) = (context.cluster.meta.feature_level(), context.data_dir.clone());
     let waiting = timeout(LOCK_TEST_MAX, spawn_blocking(move || Waiting::at(&dir))).await;
     if level < FeatureLevel::V8 || !matches!(waiting, Ok(Ok(Ok(Waiting::Unchecked)))) {

@@ -1,29 +1,25 @@
 //! Creates, lists and revokes API tokens and client credentials.
 
-use super::auth;
+mod plan;
+
+use super::{auth, propose};
 use crate::context::NodeContext;
 use holdfast_api::{
     GrantKind,
     types::{
-        CreateClient, CreateToken, ErrorBody, ErrorCode, GrantStatus, NewClient, NewToken, Role,
-        Secret,
+        ApiResult, CreateClient, CreateToken, ErrorBody, ErrorCode, GrantStatus, NewClient,
+        NewToken, Role, Secret,
     },
 };
 use holdfast_cluster::{
-    Cluster, PROPOSE_MAX,
+    Cluster,
     api::errors,
     security::{self, clocks},
 };
 use holdfast_local::clock::format_time;
-use holdfast_meta::{Catalogue, Command, LifecyclePhase, Node, SecurityChange};
-use holdfast_trust::{Clocks, Fingerprint, Grant, Grants, Right, Token, TrustError};
+use holdfast_meta::{Catalogue, Command, LifecyclePhase, SecurityChange};
+use holdfast_trust::{Grant, Grants, Right, Token, TrustError};
 use holdfast_types::VolumeId;
-
-/// The default lifetime of a join token, which is long enough to start several nodes.
-const JOIN_TOKEN_TTL_S: u64 = 3600;
-/// The default lifetime of other grants. It is also the maximum for a join token, the most
-/// privileged kind.
-const DEFAULT_TTL_S: u64 = 365 * 86_400;
 
 pub(super) fn role(right: &Right) -> Option<Role> {
     match right {
@@ -85,23 +81,21 @@ fn internal(cause: TrustError) -> ErrorBody {
     ErrorBody::new(ErrorCode::Internal, cause, "")
 }
 
-/// When a new grant expires; a duration of 0 means never.
-fn until_s(clocks: Clocks, lasts_s: u64) -> u64 {
-    if lasts_s == 0 { u64::MAX } else { clocks.now_s.saturating_add(lasts_s) }
+/// When a new grant is made and when it expires; a duration of 0 means never.
+async fn validity_s(context: &NodeContext, name: &str, lasts_s: u64) -> (u64, u64) {
+    let clocks = clocks::read(&context.security).await;
+    let made_s = context.cluster.catalogue().grants().safe_made_s(name, clocks);
+    (made_s, if lasts_s == 0 { u64::MAX } else { clocks.now_s.saturating_add(lasts_s) })
 }
 
 /// Commits a change, and waits until every reachable node enforces it.
-async fn change(context: &NodeContext, change: SecurityChange) -> Result<(), ErrorBody> {
-    context
-        .cluster
-        .propose(Command::Security(change))
-        .await
-        .map_err(|error| errors::refused(&context.cluster, error))?;
+async fn change(context: &NodeContext, change: SecurityChange) -> ApiResult<()> {
+    propose(&context.cluster, Command::Security(change)).await?;
     security::propagate(&context.security).await;
     Ok(())
 }
 
-async fn add(context: &NodeContext, name: String, grant: Grant) -> Result<GrantStatus, ErrorBody> {
+async fn add(context: &NodeContext, name: String, grant: Grant) -> ApiResult<GrantStatus> {
     Grants::check_name(&name).map_err(invalid)?;
     let shown = to_api(&context.cluster, &name, &grant);
     change(context, SecurityChange::Grant(name, grant)).await.map(|()| shown)
@@ -110,51 +104,14 @@ async fn add(context: &NodeContext, name: String, grant: Grant) -> Result<GrantS
 pub(super) async fn create_token(
     context: &NodeContext,
     create: CreateToken,
-) -> Result<NewToken, ErrorBody> {
+) -> ApiResult<NewToken> {
     let generation = auth::generation(context).await?;
-    let authority =
-        context.cluster.catalogue().trust_store().authority().ok_or_else(auth::not_secure)?.key;
-    if create.role != Role::Restricted && (create.node.is_some() || create.hash.is_some()) {
-        return Err(invalid("only a token with the role restricted accepts a node or a hash"));
-    }
-    let right = match (create.role, &create.volume) {
-        (Role::User, Some(volume)) => Right::User(errors::volume(&context.cluster, volume)?.id),
-        (Role::User, None) | (_, Some(_)) => {
-            return Err(invalid(
-                "a token with the role user needs a volume, and other roles do not accept one \
-                 (--role user --volume NAME)",
-            ));
-        }
-        (Role::Join, None) => Right::Join,
-        (Role::Restricted, None) => {
-            let needs = || invalid("a token with the role restricted needs a node (--node NAME)");
-            let node = create.node.clone().ok_or_else(needs)?;
-            Node::check_name(&node).map_err(|error| invalid(error.to_string()))?;
-            Right::Restricted(node)
-        }
-        (Role::Admin, None) => Right::Admin,
-        (Role::Operator, None) => Right::Operator,
-        (Role::Viewer, None) => Right::Viewer,
-    };
-    let lasts_s = match (create.role, create.lasts_s) {
-        (Role::Join, None) => JOIN_TOKEN_TTL_S,
-        (Role::Join, Some(lasts_s)) if !(1..=DEFAULT_TTL_S).contains(&lasts_s) => {
-            return Err(invalid("a join token must expire within 365 days"));
-        }
-        (_, lasts_s) => lasts_s.unwrap_or(DEFAULT_TTL_S),
-    };
+    let catalogue = context.cluster.catalogue();
+    let authority = catalogue.trust_store().authority().ok_or_else(auth::not_secure)?.key;
+    let (right, lasts_s) = plan::token_terms(&catalogue, &create)?;
     let token = Token::generate(authority).map_err(internal)?;
-    let (hash, token) = match create.hash.as_deref().map(Fingerprint::from_hex) {
-        Some(Some(hash)) => (hash, Secret::default()),
-        Some(None) => return Err(invalid("a token's hash has 64 hexadecimal digits")),
-        None => (token.fingerprint(), Secret(token.reveal())),
-    };
-    let proof = create.node.as_deref().map_or(hash, |node| hash.bound_to(node));
-    let name =
-        create.name.unwrap_or_else(|| format!("{}-{:.8}", create.role.as_str(), proof.to_string()));
-    let clocks = clocks::read(&context.security).await;
-    let made_s = context.cluster.catalogue().grants().safe_made_s(&name, clocks);
-    let until_s = until_s(clocks, lasts_s);
+    let (name, proof, token) = plan::token_identity(create, &token)?;
+    let (made_s, until_s) = validity_s(context, &name, lasts_s).await;
     let grant = add(context, name, Grant { proof, right, made_s, until_s, generation }).await?;
     Ok(NewToken { grant, token })
 }
@@ -162,55 +119,25 @@ pub(super) async fn create_token(
 pub(super) async fn create_client(
     context: &NodeContext,
     create: CreateClient,
-) -> Result<NewClient, ErrorBody> {
-    let generation @ 1.. = auth::generation(context).await? else {
-        return Err(auth::not_secure());
-    };
+) -> ApiResult<NewClient> {
+    let generation = auth::require_secure(auth::generation(context).await?)?;
     let volumes =
         create.volumes.iter().map(|name| errors::volume(&context.cluster, name).map(|it| it.id));
     let right =
         Right::Open { volumes: volumes.collect::<Result<_, _>>()?, read_only: create.read_only };
-    let clocks = clocks::read(&context.security).await;
-    let made_s = context.cluster.catalogue().grants().safe_made_s(&create.name, clocks);
-    let until_s = until_s(clocks, create.lasts_s.unwrap_or(DEFAULT_TTL_S));
-    let files = context
-        .security
-        .gate
-        .key_store()
-        .certify_client(&create.name, made_s, until_s)
-        .map_err(internal)?;
+    let lasts_s = create.lasts_s.unwrap_or(plan::DEFAULT_TTL_S);
+    let (made_s, until_s) = validity_s(context, &create.name, lasts_s).await;
+    let files = context.security.gate.key_store().certify_client(&create.name, made_s, until_s);
+    let files = files.map_err(internal)?;
     let grant = Grant { proof: files.fingerprint, right, made_s, until_s, generation };
     let grant = add(context, create.name, grant).await?;
-    Ok(NewClient {
-        grant,
-        authority: files.authority,
-        certificate: files.certificate,
-        key: Secret(files.key),
-    })
+    let (authority, certificate, key) = (files.authority, files.certificate, Secret(files.key));
+    Ok(NewClient { grant, authority, certificate, key })
 }
 
-pub(super) async fn revoke(
-    context: &NodeContext,
-    kind: GrantKind,
-    name: String,
-) -> Result<(), ErrorBody> {
+pub(super) async fn revoke(context: &NodeContext, kind: GrantKind, name: String) -> ApiResult<()> {
     Grants::check_name(&name).map_err(invalid)?;
-    context
-        .cluster
-        .meta
-        .read_barrier(PROPOSE_MAX)
-        .await
-        .map_err(|error| errors::refused(&context.cluster, error))?;
-    if list(&context.cluster, kind).iter().all(|grant| grant.name != name) {
-        let (kind, remedy) = match kind {
-            GrantKind::Client => ("client", "see `holdfast client list`"),
-            GrantKind::Token => ("token", "see `holdfast token list`"),
-        };
-        return Err(ErrorBody::new(
-            ErrorCode::NotFound,
-            format!("there is no {kind} {name}"),
-            remedy,
-        ));
-    }
+    errors::catch_up(&context.cluster).await?;
+    plan::require_listed(&list(&context.cluster, kind), kind, &name)?;
     change(context, SecurityChange::Revoke(name)).await
 }

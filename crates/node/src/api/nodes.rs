@@ -2,8 +2,9 @@
 
 pub(super) mod plan;
 
+use super::propose;
 use crate::context::NodeContext;
-use holdfast_api::types::{ErrorBody, ErrorCode, JoinCluster, NodeDuty};
+use holdfast_api::types::{ApiResult, ErrorBody, ErrorCode, JoinCluster, NodeDuty};
 use holdfast_cluster::{
     Cluster, PROPOSE_MAX,
     api::errors,
@@ -24,7 +25,7 @@ pub(super) async fn join(
     seeds: &watch::Sender<Vec<String>>,
     mut registered: watch::Receiver<bool>,
     join: JoinCluster,
-) -> Result<(), ErrorBody> {
+) -> ApiResult<()> {
     if let Some(cluster) = context.cluster.meta.cluster() {
         return Err(ErrorBody::new(
             ErrorCode::Conflict,
@@ -36,24 +37,16 @@ pub(super) async fn join(
     let seed = holdfast_values::address::endpoint(&join.seed)
         .map_err(|message| ErrorBody::new(ErrorCode::Invalid, message, ""))?;
     seeds.send_replace(vec![seed.clone()]);
-    match timeout(JOIN_MAX, registered.wait_for(|registered| *registered)).await {
-        Ok(_) => Ok(()),
-        Err(_) => Err(ErrorBody::new(
-            ErrorCode::Timeout,
-            context.cluster.with_start_obstacle(format!(
-                "the node has not joined the cluster of {seed} yet; it keeps retrying"
-            )),
-            "check that this is the peer address of a cluster member (holdfast node list)",
-        )),
-    }
+    timeout(JOIN_MAX, registered.wait_for(|registered| *registered)).await.map(drop).map_err(|_| {
+        let message =
+            format!("the node has not joined the cluster of {seed} yet; it keeps retrying");
+        let remedy = "check that this is the peer address of a cluster member (holdfast node list)";
+        ErrorBody::new(ErrorCode::Timeout, context.cluster.with_start_obstacle(message), remedy)
+    })
 }
 
 /// Removes a node, by name or id.
-pub(super) async fn remove(
-    context: &NodeContext,
-    name: &str,
-    force: bool,
-) -> Result<(), ErrorBody> {
+pub(super) async fn remove(context: &NodeContext, name: &str, force: bool) -> ApiResult<()> {
     let cluster = &context.cluster;
     errors::catch_up(cluster).await?;
     let tokens = plan::tokens_of_absent(&cluster.catalogue(), name);
@@ -64,17 +57,16 @@ pub(super) async fn remove(
     apply(context, steps.map_err(Refusal::into_error)?).await
 }
 
-async fn apply(context: &NodeContext, steps: Vec<Step>) -> Result<(), ErrorBody> {
+async fn apply(context: &NodeContext, steps: Vec<Step>) -> ApiResult<()> {
     let (cluster, security) = (&context.cluster, &context.security);
-    let refused = |error| errors::refused(cluster, error);
     for step in steps {
         match step {
             Step::Remove { node, force } => {
-                cluster.meta.remove_node(node, force, PROPOSE_MAX).await.map_err(refused)?;
+                let removed = cluster.meta.remove_node(node, force, PROPOSE_MAX).await;
+                removed.map_err(|error| errors::refused(cluster, error))?;
             }
             Step::RevokeToken(name) => {
-                let revoke = Command::Security(SecurityChange::Revoke(name));
-                cluster.propose(revoke).await.map_err(refused)?;
+                propose(cluster, Command::Security(SecurityChange::Revoke(name))).await?;
             }
             Step::RevokeKey(node) => {
                 key_rotation::revoke_node_key(security, node).await.map_err(|cause| {
@@ -90,15 +82,14 @@ async fn apply(context: &NodeContext, steps: Vec<Step>) -> Result<(), ErrorBody>
 }
 
 /// Forgets a node, by name or id. The leader then drops it from the group, and its key is revoked.
-pub(super) async fn forget_node(cluster: &Cluster, name: &str) -> Result<(), ErrorBody> {
+pub(super) async fn forget_node(cluster: &Cluster, name: &str) -> ApiResult<()> {
     errors::catch_up(cluster).await?;
     if name.parse().is_ok_and(|id| cluster.catalogue().was_removed(id)) {
         return Ok(());
     }
     let node = errors::node(cluster, Some(name))?;
     let is_running = node == cluster.me.id || cluster.summary(node).await.is_ok();
-    let forget = plan::forget(node, name, is_running).map_err(Refusal::into_error)?;
-    cluster.propose(forget).await.map(drop).map_err(|error| errors::refused(cluster, error))
+    propose(cluster, plan::forget(node, name, is_running).map_err(Refusal::into_error)?).await
 }
 
 /// Cordons, drains or uncordons a node, which is given by name or id.
@@ -106,7 +97,7 @@ pub(super) async fn set_scheduling_state(
     cluster: &Cluster,
     node: &str,
     state: NodeDuty,
-) -> Result<NodeId, ErrorBody> {
+) -> ApiResult<NodeId> {
     errors::catch_up(cluster).await?;
     let node = errors::node(cluster, Some(node))?;
     let state = match state {
@@ -114,7 +105,6 @@ pub(super) async fn set_scheduling_state(
         NodeDuty::Cordoned => SchedulingState::Cordoned,
         NodeDuty::Draining => SchedulingState::Draining,
     };
-    let set = cluster.propose(Command::SetSchedulingState { node, state }).await;
-    set.map_err(|error| errors::refused(cluster, error))?;
+    propose(cluster, Command::SetSchedulingState { node, state }).await?;
     Ok(node)
 }

@@ -1,6 +1,9 @@
 //! Decides, in front of all operations, whether a starting node can serve a request (ADR 0117).
 
-use holdfast_api::{operation::Needs, types::ErrorBody};
+use holdfast_api::{
+    operation::Needs,
+    types::{ApiResult, ErrorBody},
+};
 use holdfast_cluster::{Cluster, PROPOSE_MAX, Stage};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -23,11 +26,11 @@ impl Readiness {
     }
 
     /// Does not wait, and leaves out the obstacle, which anonymous callers must not see.
-    pub(super) fn check(&self, needs: Needs) -> Result<(), ErrorBody> {
+    pub(super) fn check(&self, needs: Needs) -> ApiResult<()> {
         decide(self.cluster.start.stage(), self.had_catalogue, needs)
     }
 
-    pub(super) async fn wait(&self, needs: Needs) -> Result<(), ErrorBody> {
+    pub(super) async fn wait(&self, needs: Needs) -> ApiResult<()> {
         let deadline = match needs {
             Needs::Nothing => return Ok(()),
             Needs::Cluster => Instant::now() + PROPOSE_MAX,
@@ -43,7 +46,7 @@ impl Readiness {
     }
 }
 
-fn decide(stage: Stage, had_catalogue: bool, needs: Needs) -> Result<(), ErrorBody> {
+fn decide(stage: Stage, had_catalogue: bool, needs: Needs) -> ApiResult<()> {
     let (activity, remedy) = match stage {
         Stage::Up => return Ok(()),
         Stage::Enrolling => (

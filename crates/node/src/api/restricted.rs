@@ -1,21 +1,23 @@
 //! Places the engines of restricted nodes, and carries out their authorized requests (ADR 0115).
 
-use super::nodes::{self, plan::NameHolder};
+use super::{
+    nodes::plan::{self, NameHolder, Refusal},
+    propose,
+};
 use crate::context::NodeContext;
 use holdfast_api::{
     AuditEvent,
-    types::{ChangeLabels, ErrorBody, ErrorCode, Expect, VolumePatch},
+    types::{ApiResult, ChangeLabels, ErrorBody, ErrorCode, Expect, VolumePatch},
 };
 use holdfast_cluster::{
-    Cluster, PROPOSE_MAX, REPORT_MAX,
+    Cluster, REPORT_MAX,
     api::errors,
     peer::restricted::{Contacts, Directory, Engine, Leader, Reply, Request},
-    restricted_processes::DOWN_AFTER_MS,
     security::restricted::Permit,
 };
 use holdfast_health::view::{ClusterView, stale_reason};
 use holdfast_meta::{Catalogue, Command, ComputeChange, Node, Volume};
-use holdfast_trust::{Fingerprint, now_s};
+use holdfast_trust::{Fingerprint, RestrictedCertificate, SigningRequest, now_s};
 use holdfast_types::NodeId;
 use holdfast_volumes::settings;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -28,7 +30,7 @@ pub(crate) async fn answer(
     (key, from): (Fingerprint, SocketAddr),
     request: Request,
     permit: Permit<'_>,
-) -> Result<Reply, ErrorBody> {
+) -> ApiResult<Reply> {
     let cluster = &context.cluster;
     let event = |who: String, what: String| AuditEvent { who, from: from.to_string(), what };
     match (request, permit) {
@@ -37,23 +39,16 @@ pub(crate) async fn answer(
             let event = event(format!("token {grant}"), format!("join as restricted node {name}"));
             let (id, token) = (NodeId::random(), token.fingerprint());
             let join = ComputeChange::Restrict { id, name, key, token };
-            audited(context, event, propose(cluster, join)).await
+            audited(context, event, propose(cluster, Command::Compute(join))).await
         }
         (Request::Renew(request), Permit::Member(node)) => {
-            let signed =
-                context.security.gate.key_store().certify_restricted(node.id, &request, now_s());
-            let certificate = signed.map_err(|it| ErrorBody::new(ErrorCode::Invalid, it.0, ""))?;
-            if catalogue.trust_store().authority().is_none_or(|it| it.key != certificate.authority)
-            {
-                let message = "the storage node is finishing a key rotation";
-                return Err(ErrorBody::new(ErrorCode::Unavailable, message, "try again"));
-            }
+            let certificate = certify(context, catalogue, node.id, &request)?;
             let to = certificate.key;
             if to != key {
                 let event =
                     event(format!("node {}", node.name), format!("renew key {key} as {to}"));
                 let rekey = ComputeChange::Rekey { node: node.id, from: key, to };
-                audited(context, event, propose(cluster, rekey)).await?;
+                audited(context, event, propose(cluster, Command::Compute(rekey))).await?;
             }
             Ok(Reply::Certificate(certificate))
         }
@@ -75,18 +70,11 @@ pub(crate) async fn answer(
             Ok(Reply::Volume(Box::new(volume)))
         }
         (Request::RecordReplay { attachment, .. }, Permit::Holder(node, volume)) => {
-            if attachment != catalogue.attachment_no(volume.id).get() {
-                return Err(ErrorBody::new(ErrorCode::Conflict, "the attachment has changed", ""));
-            }
-            let (id, name) = (volume.shown_id(), volume.name.as_str());
-            let labels = ChangeLabels::journal_replayed(&id, attachment).labels;
-            let patch = VolumePatch { labels, ..VolumePatch::default() };
-            let expect =
-                Expect { if_id: Some(id), if_attachment: Some(attachment), ..Expect::default() };
+            let (expect, patch) = replay_record(catalogue, volume, attachment)?;
+            let name = volume.name.as_str();
             let what = format!("record the journal replay of volume {name}");
             let event = event(format!("node {}", node.name), what);
-            let change =
-                async { settings::change(&context.cluster, name, &expect, &patch).await.map(drop) };
+            let change = async { settings::change(cluster, name, &expect, &patch).await.map(drop) };
             audited(context, event, change).await
         }
         (Request::Open { volume: name, .. }, Permit::Holder(_, volume)) => {
@@ -104,39 +92,63 @@ async fn check_vacant(
     cluster: &Cluster,
     name: &str,
     (key, from): (Fingerprint, SocketAddr),
-) -> Result<(), ErrorBody> {
+) -> ApiResult<()> {
     // A catalogue that is behind may list the token, but not the node that has joined with it.
-    let barrier = cluster.meta.read_barrier(PROPOSE_MAX).await;
-    barrier.map_err(|error| errors::refused(cluster, error))?;
+    errors::catch_up(cluster).await?;
     let catalogue = cluster.catalogue();
     let holder = catalogue.node_by_name(name).filter(|it| it.restricted_key != Some(key));
     let Some(holder) = holder else { return Ok(()) };
-    let holder = if holder.is_restricted() {
-        let silent_ms =
-            cluster.meta.presence(REPORT_MAX).await.get(&holder.id).map(|it| it.silent_ms);
-        if let Some(silence) = silent_ms.filter(|it| *it < DOWN_AFTER_MS).map(Duration::from_millis)
-        {
-            cluster.restricted_processes.refuse_join(holder.id, (key, from), silence);
-        }
-        NameHolder::Restricted { silent_ms }
+    let state = if holder.is_restricted() {
+        let presence = cluster.meta.presence(REPORT_MAX).await;
+        NameHolder::Restricted { silent_ms: presence.get(&holder.id).map(|it| it.silent_ms) }
     } else if holder.is_compute {
         NameHolder::Compute { answers: cluster.summary(holder.id).await.is_ok() }
     } else {
         NameHolder::Storage
     };
-    nodes::plan::check_vacant(name, holder).map_err(nodes::plan::Refusal::into_error)
+    let vacant = plan::check_vacant(name, state);
+    if let Err(Refusal::NameInUse(_, NameHolder::Restricted { silent_ms: Some(ms) })) = vacant {
+        cluster.restricted_processes.refuse_join(holder.id, (key, from), Duration::from_millis(ms));
+    }
+    vacant.map_err(Refusal::into_error)
 }
 
-async fn propose(cluster: &Cluster, change: ComputeChange) -> Result<(), ErrorBody> {
-    let proposed = cluster.propose(Command::Compute(change)).await;
-    proposed.map(drop).map_err(|it| errors::refused(cluster, it))
+/// Signs a restricted node's new key.
+fn certify(
+    context: &NodeContext,
+    catalogue: &Catalogue,
+    node: NodeId,
+    request: &SigningRequest,
+) -> ApiResult<RestrictedCertificate> {
+    let signed = context.security.gate.key_store().certify_restricted(node, request, now_s());
+    let certificate = signed.map_err(|it| ErrorBody::new(ErrorCode::Invalid, it.0, ""))?;
+    if catalogue.trust_store().authority().is_none_or(|it| it.key != certificate.authority) {
+        let message = "the storage node is finishing a key rotation";
+        return Err(ErrorBody::new(ErrorCode::Unavailable, message, "try again"));
+    }
+    Ok(certificate)
+}
+
+/// Plans the change of labels which records that a volume's journal was replayed.
+fn replay_record(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    attachment: u64,
+) -> ApiResult<(Expect, VolumePatch)> {
+    if attachment != catalogue.attachment_no(volume.id).get() {
+        return Err(ErrorBody::new(ErrorCode::Conflict, "the attachment has changed", ""));
+    }
+    let id = volume.shown_id();
+    let labels = ChangeLabels::journal_replayed(&id, attachment).labels;
+    let expect = Expect { if_id: Some(id), if_attachment: Some(attachment), ..Expect::default() };
+    Ok((expect, VolumePatch { labels, ..VolumePatch::default() }))
 }
 
 async fn audited(
     context: &NodeContext,
     event: AuditEvent,
-    change: impl Future<Output = Result<(), ErrorBody>>,
-) -> Result<Reply, ErrorBody> {
+    change: impl Future<Output = ApiResult<()>>,
+) -> ApiResult<Reply> {
     let mut entry = context.security.audit.begun(event).await;
     let outcome = change.await;
     entry.outcome = match &outcome {
@@ -167,7 +179,7 @@ fn directory(
     catalogue: &Catalogue,
     node: &Node,
     key: Fingerprint,
-) -> Result<Directory, ErrorBody> {
+) -> ApiResult<Directory> {
     let (leader, trust_store) = (leader(cluster), catalogue.trust_store());
     Ok(Directory {
         node: node.id,

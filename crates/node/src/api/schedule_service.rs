@@ -2,59 +2,50 @@
 
 use super::ApiService;
 use holdfast_api::{
-    ScheduleApi, ServiceFuture,
-    types::{DrillStatus, Expect, PutSchedule, ScheduleDetail, VolumeFilter},
+    ScheduleApi,
+    types::{ApiResult, DrillStatus, Expect, PutSchedule, ScheduleDetail, VolumeFilter},
 };
 use holdfast_protect::schedules::api::{drills, list, parse_action, remove, set};
 
 #[deny(clippy::missing_trait_methods)]
 impl ScheduleApi for ApiService {
-    fn schedules_of(&self, action: String) -> ServiceFuture<'_, Vec<ScheduleDetail>> {
-        Box::pin(async move {
-            Ok(list(&*self.context.cluster.latest_catalogue().await, parse_action(&action)?))
-        })
+    async fn schedules_of(&self, action: String) -> ApiResult<Vec<ScheduleDetail>> {
+        Ok(list(&*self.cluster.latest_catalogue().await, parse_action(&action)?))
     }
 
-    fn put_schedule(
+    async fn put_schedule(
         &self,
         action: String,
         expect: Expect,
         put: PutSchedule,
-    ) -> ServiceFuture<'_, ScheduleDetail> {
-        Box::pin(
-            async move { set(&self.context.cluster, parse_action(&action)?, &expect, put).await },
-        )
+    ) -> ApiResult<ScheduleDetail> {
+        set(&self.cluster, parse_action(&action)?, &expect, put).await
     }
 
-    fn remove_schedule(
+    async fn remove_schedule(
         &self,
         action: String,
         schedule: String,
         expect: Expect,
         filter: VolumeFilter,
-    ) -> ServiceFuture<'_, ()> {
-        Box::pin(async move {
-            remove(&self.context.cluster, parse_action(&action)?, filter.volume, &expect, &schedule)
-                .await
-        })
+    ) -> ApiResult<()> {
+        remove(&self.cluster, parse_action(&action)?, filter.volume, &expect, &schedule).await
     }
 
-    fn drills(&self, filter: VolumeFilter) -> ServiceFuture<'_, Vec<DrillStatus>> {
-        Box::pin(drills::list(&self.context.cluster, filter.volume))
+    async fn drills(&self, filter: VolumeFilter) -> ApiResult<Vec<DrillStatus>> {
+        drills::list(&self.cluster, filter.volume).await
     }
 
-    fn start_drill(
+    async fn start_drill(
         &self,
         name: String,
         target: String,
         expect: Expect,
-    ) -> ServiceFuture<'_, DrillStatus> {
-        Box::pin(async move { drills::start(&self.context.cluster, &name, &expect, &target).await })
+    ) -> ApiResult<DrillStatus> {
+        drills::start(&self.cluster, &name, &expect, &target).await
     }
 
-    fn cancel_drill(&self, name: String, target: String, expect: Expect) -> ServiceFuture<'_, ()> {
-        Box::pin(
-            async move { drills::cancel(&self.context.cluster, &name, &expect, &target).await },
-        )
+    async fn cancel_drill(&self, name: String, target: String, expect: Expect) -> ApiResult<()> {
+        drills::cancel(&self.cluster, &name, &expect, &target).await
     }
 }

@@ -2,141 +2,117 @@
 
 use super::ApiService;
 use holdfast_api::{
-    ServiceFuture, SnapshotApi, VolumeApi as _,
+    SnapshotApi, VolumeApi as _,
     types::{
-        AttachVolume, Changed, CreateSnapshot, CreateSnapshotGroup, DeletionPreview, DeletionQuery,
-        DiffQuery, Expect, ScheduleStatus, SetSchedule, SnapshotDetail, SnapshotDiff,
-        SnapshotFilter, SnapshotGroupStatus, SnapshotPage, SnapshotStatus,
+        ApiResult, AttachVolume, Changed, CreateSnapshot, CreateSnapshotGroup, DeletionPreview,
+        DeletionQuery, DiffQuery, Expect, ScheduleStatus, SetSchedule, SnapshotDetail,
+        SnapshotDiff, SnapshotFilter, SnapshotGroupStatus, SnapshotPage, SnapshotStatus,
     },
 };
+use holdfast_meta::ScheduleAction;
 use holdfast_protect::{
-    schedules,
+    schedules::api::{released, remove},
     snapshots::api::{diff, groups, lifecycle, listing, preview, views},
 };
 
 #[deny(clippy::missing_trait_methods)]
 impl SnapshotApi for ApiService {
-    fn create_snapshot(
+    async fn create_snapshot(
         &self,
         name: String,
         expect: Expect,
         create: CreateSnapshot,
-    ) -> ServiceFuture<'_, SnapshotStatus> {
-        Box::pin(
-            async move { lifecycle::create(&self.context.cluster, &name, &expect, create).await },
-        )
+    ) -> ApiResult<SnapshotStatus> {
+        lifecycle::create(&self.cluster, &name, &expect, create).await
     }
 
-    fn volume_snapshots(&self, name: String) -> ServiceFuture<'_, Vec<SnapshotStatus>> {
-        Box::pin(async move { listing::of_volume(&self.context.cluster, &name).await })
+    async fn volume_snapshots(&self, name: String) -> ApiResult<Vec<SnapshotStatus>> {
+        listing::of_volume(&self.cluster, &name).await
     }
 
-    fn snapshots(&self, filter: SnapshotFilter) -> ServiceFuture<'_, SnapshotPage> {
-        Box::pin(async move { listing::page(&self.context.cluster, &filter).await })
+    async fn snapshots(&self, filter: SnapshotFilter) -> ApiResult<SnapshotPage> {
+        listing::page(&self.cluster, &filter).await
     }
 
-    fn snapshot(
+    async fn snapshot(
         &self,
         snapshot: String,
         detail: SnapshotDetail,
-    ) -> ServiceFuture<'_, SnapshotStatus> {
-        Box::pin(async move { listing::show(&self.context.cluster, &snapshot, detail).await })
+    ) -> ApiResult<SnapshotStatus> {
+        listing::show(&self.cluster, &snapshot, detail).await
     }
 
-    fn delete_snapshot(&self, snapshot: String, expect: Expect) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { lifecycle::delete(&self.context.cluster, &snapshot, &expect).await })
+    async fn delete_snapshot(&self, snapshot: String, expect: Expect) -> ApiResult<()> {
+        lifecycle::delete(&self.cluster, &snapshot, &expect).await
     }
 
-    fn preview_snapshot_deletion(
-        &self,
-        query: DeletionQuery,
-    ) -> ServiceFuture<'_, DeletionPreview> {
-        Box::pin(async move { preview::preview(&self.context.cluster, &query.snapshots).await })
+    async fn preview_snapshot_deletion(&self, query: DeletionQuery) -> ApiResult<DeletionPreview> {
+        preview::preview(&self.cluster, &query.snapshots).await
     }
 
-    fn revert_snapshot(&self, snapshot: String, expect: Expect) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            let (name, notice) =
-                lifecycle::revert(&self.context.cluster, &snapshot, &expect).await?;
-            self.changed(name.as_str(), notice).await
-        })
+    async fn revert_snapshot(&self, snapshot: String, expect: Expect) -> ApiResult<Changed> {
+        let (name, notice) = lifecycle::revert(&self.cluster, &snapshot, &expect).await?;
+        self.changed(name.as_str(), notice).await
     }
 
-    fn diff_snapshot(&self, snapshot: String, query: DiffQuery) -> ServiceFuture<'_, SnapshotDiff> {
-        Box::pin(async move { diff::page(&self.context.cluster, &snapshot, query).await })
+    async fn diff_snapshot(&self, snapshot: String, query: DiffQuery) -> ApiResult<SnapshotDiff> {
+        diff::page(&self.cluster, &snapshot, query).await
     }
 
-    fn attach_snapshot(
+    async fn attach_snapshot(
         &self,
         snapshot: String,
         expect: Expect,
         attach: AttachVolume,
-    ) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            let (name, expect) = views::resolve(&self.context.cluster, &snapshot, expect).await?;
-            self.attach_volume(name, expect, attach).await
-        })
+    ) -> ApiResult<Changed> {
+        let (name, expect) = views::resolve(&self.cluster, &snapshot, expect).await?;
+        Box::pin(self.attach_volume(name, expect, attach)).await
     }
 
-    fn detach_snapshot(&self, snapshot: String, expect: Expect) -> ServiceFuture<'_, ()> {
-        Box::pin(async move {
-            let (name, expect) = views::resolve(&self.context.cluster, &snapshot, expect).await?;
-            self.detach_volume(name, expect).await.map(drop)
-        })
+    async fn detach_snapshot(&self, snapshot: String, expect: Expect) -> ApiResult<()> {
+        let (name, expect) = views::resolve(&self.cluster, &snapshot, expect).await?;
+        Box::pin(self.detach_volume(name, expect)).await.map(drop)
     }
 
-    fn create_snapshot_group(
+    async fn create_snapshot_group(
         &self,
         expect: Expect,
         create: CreateSnapshotGroup,
-    ) -> ServiceFuture<'_, SnapshotGroupStatus> {
-        Box::pin(groups::create(&self.context.cluster, expect, create))
+    ) -> ApiResult<SnapshotGroupStatus> {
+        groups::create(&self.cluster, expect, create).await
     }
 
-    fn snapshot_groups(&self) -> ServiceFuture<'_, Vec<SnapshotGroupStatus>> {
-        Box::pin(async { Ok(groups::list(&*self.context.cluster.latest_catalogue().await)) })
+    async fn snapshot_groups(&self) -> ApiResult<Vec<SnapshotGroupStatus>> {
+        Ok(groups::list(&*self.cluster.latest_catalogue().await))
     }
 
-    fn snapshot_group(&self, group: String) -> ServiceFuture<'_, SnapshotGroupStatus> {
-        Box::pin(async move { groups::show(&self.context.cluster, &group).await })
+    async fn snapshot_group(&self, group: String) -> ApiResult<SnapshotGroupStatus> {
+        groups::show(&self.cluster, &group).await
     }
 
-    fn delete_snapshot_group(&self, group: String) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { groups::delete(&self.context.cluster, &group).await })
+    async fn delete_snapshot_group(&self, group: String) -> ApiResult<()> {
+        groups::delete(&self.cluster, &group).await
     }
 
-    fn schedules(&self) -> ServiceFuture<'_, Vec<ScheduleStatus>> {
-        Box::pin(async {
-            Ok(schedules::api::released::list_snapshots(
-                &*self.context.cluster.latest_catalogue().await,
-            ))
-        })
+    async fn schedules(&self) -> ApiResult<Vec<ScheduleStatus>> {
+        Ok(released::list_snapshots(&*self.cluster.latest_catalogue().await))
     }
 
-    fn set_schedule(
+    async fn set_schedule(
         &self,
         name: String,
         expect: Expect,
         set: SetSchedule,
-    ) -> ServiceFuture<'_, ScheduleStatus> {
-        Box::pin(schedules::api::released::set_snapshots(&self.context.cluster, name, expect, set))
+    ) -> ApiResult<ScheduleStatus> {
+        released::set_snapshots(&self.cluster, name, expect, set).await
     }
 
-    fn delete_schedule(
+    async fn delete_schedule(
         &self,
         name: String,
         schedule: String,
         expect: Expect,
-    ) -> ServiceFuture<'_, ()> {
-        Box::pin(async move {
-            schedules::api::remove(
-                &self.context.cluster,
-                holdfast_meta::ScheduleAction::Snapshot,
-                Some(name),
-                &expect,
-                &schedule,
-            )
-            .await
-        })
+    ) -> ApiResult<()> {
+        remove(&self.cluster, ScheduleAction::Snapshot, Some(name), &expect, &schedule).await
     }
 }

@@ -2,17 +2,15 @@
 
 use super::ApiService;
 use holdfast_api::{
-    ServiceFuture, ValueApi,
-    types::{ErrorBody, ErrorCode, ParsedValues, TypedValues},
+    ValueApi,
+    types::{ApiResult, ErrorBody, ErrorCode, ParsedValues, TypedValues},
 };
 use holdfast_values::{duration, list, selector, size};
 
 #[deny(clippy::missing_trait_methods)]
 impl ValueApi for ApiService {
-    fn parse_values(&self, typed: TypedValues) -> ServiceFuture<'_, ParsedValues> {
-        Box::pin(async move {
-            parse(&typed).map_err(|message| ErrorBody::new(ErrorCode::Invalid, message, ""))
-        })
+    async fn parse_values(&self, typed: TypedValues) -> ApiResult<ParsedValues> {
+        parse(&typed).map_err(|message| ErrorBody::new(ErrorCode::Invalid, message, ""))
     }
 }
 

@@ -2,296 +2,263 @@
 
 use super::ApiService;
 use holdfast_api::{
-    ServiceFuture, VolumeApi,
+    VolumeApi,
     types::{
-        AttachVolume, ChangeLabels, ChangeSettings, Changed, CreateVolume, ErrorBody, ErrorCode,
-        Expect, MoveVolume, RecoverVolume, Recovery, RelayVolume, ReleaseVolume, ResizeVolume,
-        SetDeletionProtection, SetPlacement, SetQos, SetReplicas, SettingsChanged, StrayVolume,
-        VerifyReport, VolumePage, VolumePatch, VolumeSearch, VolumeStatus,
+        ApiResult, AttachVolume, ChangeLabels, ChangeSettings, Changed, CreateVolume, ErrorBody,
+        ErrorCode, Expect, MoveVolume, RecoverVolume, Recovery, RelayVolume, ReleaseVolume,
+        ResizeVolume, SetDeletionProtection, SetPlacement, SetQos, SetReplicas, SettingsChanged,
+        StrayVolume, VerifyReport, VolumePage, VolumePatch, VolumeSearch, VolumeStatus,
     },
 };
 use holdfast_cluster::{
+    Cluster,
     api::{errors, preconditions},
     volume_settings,
 };
 use holdfast_health::view::{ClusterView, search, usage::with_usage};
-use holdfast_protect::snapshots;
+use holdfast_meta::Catalogue;
+use holdfast_protect::{
+    schedules::api::missing::SET_AGAIN,
+    snapshots::api::{clones, views},
+};
+use holdfast_types::{NodeId, StripeId};
 use holdfast_volumes::{
-    attach, creation, moves,
+    attach, creation, growth, moves,
     recover::{self, orphans},
     scrub::{scrubbing_node, verify},
-    settings,
+    settings, trash,
 };
 
 #[deny(clippy::missing_trait_methods)]
 impl VolumeApi for ApiService {
-    fn volumes(&self) -> ServiceFuture<'_, Vec<VolumeStatus>> {
-        Box::pin(async {
-            Ok(ClusterView::collect(&self.context.health).await.volumes(|it| it.is_listed()))
-        })
+    async fn volumes(&self) -> ApiResult<Vec<VolumeStatus>> {
+        Ok(ClusterView::collect(&self.health).await.volumes(|it| it.is_listed()))
     }
 
-    fn search_volumes(&self, search: VolumeSearch) -> ServiceFuture<'_, VolumePage> {
-        Box::pin(async move { Ok(search::search(&self.context.health, &search).await) })
+    async fn search_volumes(&self, search: VolumeSearch) -> ApiResult<VolumePage> {
+        Ok(search::search(&self.health, &search).await)
     }
 
-    fn label_volume(
+    async fn label_volume(
         &self,
         name: String,
         expect: Expect,
         change: ChangeLabels,
-    ) -> ServiceFuture<'_, ()> {
+    ) -> ApiResult<()> {
         let patch = VolumePatch { labels: change.labels, ..VolumePatch::default() };
-        Box::pin(async move {
-            settings::change(&self.context.cluster, &name, &expect, &patch).await.map(drop)
-        })
+        settings::change(&self.cluster, &name, &expect, &patch).await.map(drop)
     }
 
-    fn volume(&self, name: String) -> ServiceFuture<'_, VolumeStatus> {
-        Box::pin(async move {
-            let volume = ClusterView::volume(&self.context.health, &name).await?;
-            Ok(with_usage(&self.context.cluster, &name, volume).await)
-        })
+    async fn volume(&self, name: String) -> ApiResult<VolumeStatus> {
+        let volume = ClusterView::volume(&self.health, &name).await?;
+        Ok(with_usage(&self.cluster, &name, volume).await)
     }
 
-    fn create_volume(&self, create: CreateVolume) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            let name = create.name.clone();
-            let notice = match create.source.clone() {
-                Some(source) => {
-                    snapshots::api::clones::create(
-                        &self.context.cluster,
-                        &self.context.security,
-                        create,
-                        source,
-                    )
-                    .await?
-                }
-                None => {
-                    creation::create(&self.context.cluster, &self.context.security, create).await?
-                }
-            };
-            self.changed(&name, notice).await
-        })
+    async fn create_volume(&self, create: CreateVolume) -> ApiResult<Changed> {
+        let (name, security) = (create.name.clone(), &self.context.security);
+        let notice = match create.source.clone() {
+            Some(source) => clones::create(&self.cluster, security, create, source).await?,
+            None => creation::create(&self.cluster, security, create).await?,
+        };
+        self.changed(&name, notice).await
     }
 
-    fn delete_volume(&self, name: String, expect: Expect) -> ServiceFuture<'_, ()> {
-        Box::pin(async move {
-            holdfast_volumes::trash::api::delete(&self.context.cluster, &name, &expect, None).await
-        })
+    async fn delete_volume(&self, name: String, expect: Expect) -> ApiResult<()> {
+        trash::api::delete(&self.cluster, &name, &expect, None).await
     }
 
-    fn set_deletion_protection(
+    async fn set_deletion_protection(
         &self,
         name: String,
         expect: Expect,
         set: SetDeletionProtection,
-    ) -> ServiceFuture<'_, Changed> {
+    ) -> ApiResult<Changed> {
         let deletion_protection = Some(set.enabled);
-        self.set(name, expect, VolumePatch { deletion_protection, ..VolumePatch::default() })
+        self.set(name, expect, VolumePatch { deletion_protection, ..VolumePatch::default() }).await
     }
 
-    fn resize_volume(
+    async fn resize_volume(
         &self,
         name: String,
         expect: Expect,
         resize: ResizeVolume,
-    ) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            let notice =
-                holdfast_volumes::growth::resize(&self.context.cluster, &name, &expect, resize)
-                    .await?;
-            self.changed(&name, notice).await
-        })
+    ) -> ApiResult<Changed> {
+        let notice = growth::resize(&self.cluster, &name, &expect, resize).await?;
+        self.changed(&name, notice).await
     }
 
-    fn attach_volume(
+    async fn attach_volume(
         &self,
         name: String,
         expect: Expect,
         attach: AttachVolume,
-    ) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            let attach =
-                snapshots::api::views::prepare(&self.context.cluster, &name, &expect, attach)
-                    .await?;
-            let notice = attach::attach(&self.context.cluster, &name, &expect, attach).await?;
-            self.changed(&name, notice).await
-        })
+    ) -> ApiResult<Changed> {
+        let attach = views::prepare(&self.cluster, &name, &expect, attach).await?;
+        let notice = attach::attach(&self.cluster, &name, &expect, attach).await?;
+        self.changed(&name, notice).await
     }
 
-    fn detach_volume(&self, name: String, expect: Expect) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            let detached = attach::detach(&self.context.cluster, &name, &expect).await;
-            let notice =
-                snapshots::api::views::clean_up(&self.context.cluster, &name, &expect, detached)
-                    .await?;
-            self.changed(&name, notice).await
-        })
+    async fn detach_volume(&self, name: String, expect: Expect) -> ApiResult<Changed> {
+        let detached = attach::detach(&self.cluster, &name, &expect).await;
+        let notice = views::clean_up(&self.cluster, &name, &expect, detached).await?;
+        self.changed(&name, notice).await
     }
 
-    fn share_volume(
+    async fn share_volume(
         &self,
         name: String,
         expect: Expect,
         with: AttachVolume,
-    ) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            let with =
-                snapshots::api::views::prepare(&self.context.cluster, &name, &expect, with).await?;
-            attach::attach_shared(&self.context.cluster, &name, &expect, with).await?;
-            self.changed(&name, None).await
-        })
+    ) -> ApiResult<Changed> {
+        let with = views::prepare(&self.cluster, &name, &expect, with).await?;
+        attach::attach_shared(&self.cluster, &name, &expect, with).await?;
+        self.changed(&name, None).await
     }
 
-    fn release(
+    async fn release(
         &self,
         name: String,
         expect: Expect,
         from: ReleaseVolume,
-    ) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            let released = attach::release(&self.context.cluster, &name, &expect, &from.node).await;
-            let notice =
-                snapshots::api::views::clean_up(&self.context.cluster, &name, &expect, released)
-                    .await?;
-            self.changed(&name, notice).await
-        })
+    ) -> ApiResult<Changed> {
+        let released = attach::release(&self.cluster, &name, &expect, &from.node).await;
+        let notice = views::clean_up(&self.cluster, &name, &expect, released).await?;
+        self.changed(&name, notice).await
     }
 
-    fn move_volume(
+    async fn move_volume(
         &self,
         name: String,
         expect: Expect,
         wanted: MoveVolume,
-    ) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            moves::move_engine(&self.context.cluster, &name, &expect, wanted).await?;
-            self.changed(&name, None).await
-        })
+    ) -> ApiResult<Changed> {
+        moves::move_engine(&self.cluster, &name, &expect, wanted).await?;
+        self.changed(&name, None).await
     }
 
-    fn relay_volume(
+    async fn relay_volume(
         &self,
         name: String,
         expect: Expect,
         wanted: RelayVolume,
-    ) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            let notice = moves::relay(&self.context.cluster, &name, &expect, wanted).await?;
-            self.changed(&name, notice).await
-        })
+    ) -> ApiResult<Changed> {
+        let notice = moves::relay(&self.cluster, &name, &expect, wanted).await?;
+        self.changed(&name, notice).await
     }
 
-    fn set_replicas(
+    async fn set_replicas(
         &self,
         name: String,
         expect: Expect,
         set: SetReplicas,
-    ) -> ServiceFuture<'_, Changed> {
+    ) -> ApiResult<Changed> {
         let (replicas, min_replicas) = (Some(set.replicas), set.min_replicas);
-        self.set(name, expect, VolumePatch { replicas, min_replicas, ..VolumePatch::default() })
+        let patch = VolumePatch { replicas, min_replicas, ..VolumePatch::default() };
+        self.set(name, expect, patch).await
     }
 
-    fn recovery(&self, name: String) -> ServiceFuture<'_, Recovery> {
-        Box::pin(async move { recover::show(&self.context.cluster, &name).await })
+    async fn recovery(&self, name: String) -> ApiResult<Recovery> {
+        recover::show(&self.cluster, &name).await
     }
 
-    fn recover_volume(
+    async fn recover_volume(
         &self,
         name: String,
         expect: Expect,
         recover: RecoverVolume,
-    ) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            let notice = recover::recover(&self.context.cluster, &name, &expect, recover).await?;
-            self.changed(&name, Some(notice)).await
-        })
+    ) -> ApiResult<Changed> {
+        let notice = recover::recover(&self.cluster, &name, &expect, recover).await?;
+        self.changed(&name, Some(notice)).await
     }
 
-    fn orphans(&self) -> ServiceFuture<'_, Vec<StrayVolume>> {
-        Box::pin(async move { Ok(orphans::list(&self.context.cluster).await) })
+    async fn orphans(&self) -> ApiResult<Vec<StrayVolume>> {
+        Ok(orphans::list(&self.cluster).await)
     }
 
-    fn adopt_volume(&self, volume: String) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            let name = orphans::adopt(&self.context.cluster, &volume).await?;
-            let is_bare = |it: &holdfast_meta::Volume| it.automatic_targets().is_empty();
-            let notice = self.context.cluster.catalogue().find_volume(&name).is_some_and(is_bare).then(|| {
-                format!(
-                    "replicas do not store schedules or protection, so volume {name} has come back \
-                     without any; if it had some, {}",
-                    holdfast_protect::schedules::api::missing::SET_AGAIN
-                )
-            });
-            self.changed(&name, notice).await
-        })
+    async fn adopt_volume(&self, volume: String) -> ApiResult<Changed> {
+        let name = orphans::adopt(&self.cluster, &volume).await?;
+        let notice = adoption_notice(&self.cluster.catalogue(), &name);
+        self.changed(&name, notice).await
     }
 
-    fn scrub_volume(&self, name: String, expect: Expect) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            let volume = errors::volume(&self.context.cluster, &name)?;
-            preconditions::check_id(&volume, &expect)?;
-            preconditions::compare(&self.context.cluster, &volume, &expect)?;
-            let catalogue = self.context.cluster.catalogue();
-            for stripe in volume.stripes() {
-                let Some(reader) = scrubbing_node(&catalogue, stripe) else {
-                    let message = format!("no replica of volume {name} has been created yet");
-                    return Err(ErrorBody::new(ErrorCode::Conflict, message, "try again"));
-                };
-                let begun = self.context.cluster.scrub_progress(reader, stripe.id, true).await;
-                begun.map_err(|cause| {
-                    ErrorBody::new(ErrorCode::Unavailable, cause.to_string(), "try again")
-                })?;
-            }
-            Ok(Changed { volume: self.volume(name).await?, notice: None, missing_settings: None })
-        })
+    async fn scrub_volume(&self, name: String, expect: Expect) -> ApiResult<Changed> {
+        for step in plan_scrub(&self.cluster, &name, &expect)? {
+            let (reader, stripe) = step?;
+            let begun = self.cluster.scrub_progress(reader, stripe, true).await;
+            begun.map_err(|it| {
+                ErrorBody::new(ErrorCode::Unavailable, it.to_string(), "try again")
+            })?;
+        }
+        let volume = Box::pin(self.volume(name)).await?;
+        Ok(Changed { volume, notice: None, missing_settings: None })
     }
 
-    fn verify_volume(&self, name: String) -> ServiceFuture<'_, VerifyReport> {
-        Box::pin(async move { verify::verify(&self.context.cluster, &name).await })
+    async fn verify_volume(&self, name: String) -> ApiResult<VerifyReport> {
+        verify::verify(&self.cluster, &name).await
     }
 
-    fn set_qos(&self, name: String, expect: Expect, set: SetQos) -> ServiceFuture<'_, Changed> {
-        self.set(name, expect, VolumePatch { qos: set, ..VolumePatch::default() })
+    async fn set_qos(&self, name: String, expect: Expect, set: SetQos) -> ApiResult<Changed> {
+        self.set(name, expect, VolumePatch { qos: set, ..VolumePatch::default() }).await
     }
 
-    fn set_placement(
+    async fn set_placement(
         &self,
         name: String,
         expect: Expect,
         set: SetPlacement,
-    ) -> ServiceFuture<'_, Changed> {
-        self.set(name, expect, set.into())
+    ) -> ApiResult<Changed> {
+        self.set(name, expect, set.into()).await
     }
 
-    fn change_settings(
+    async fn change_settings(
         &self,
         name: String,
         expect: Expect,
         change: ChangeSettings,
-    ) -> ServiceFuture<'_, SettingsChanged> {
-        Box::pin(async move {
-            let (context, wanted) = (&self.context, &change.settings);
-            let settings::Plan { patch, after, .. } = match change.dry_run {
-                true => settings::rehearse(&context.cluster, &name, &expect, wanted).await?,
-                false => settings::change(&context.cluster, &name, &expect, wanted).await?,
-            };
-            Ok(SettingsChanged {
-                volume: self.changed(&name, None).await?.volume,
-                changes: volume_settings::describe(patch),
-                settings: volume_settings::describe_all(&after.settings),
-            })
+    ) -> ApiResult<SettingsChanged> {
+        let (cluster, wanted) = (&self.cluster, &change.settings);
+        let settings::Plan { patch, after, .. } = match change.dry_run {
+            true => settings::rehearse(cluster, &name, &expect, wanted).await?,
+            false => settings::change(cluster, &name, &expect, wanted).await?,
+        };
+        Ok(SettingsChanged {
+            volume: self.changed(&name, None).await?.volume,
+            changes: volume_settings::describe(patch),
+            settings: volume_settings::describe_all(&after.settings),
         })
     }
 }
 
 impl ApiService {
     /// Serves a route that changes only some settings.
-    fn set(&self, name: String, expect: Expect, patch: VolumePatch) -> ServiceFuture<'_, Changed> {
-        Box::pin(async move {
-            settings::change(&self.context.cluster, &name, &expect, &patch).await?;
-            self.changed(&name, None).await
-        })
+    async fn set(&self, name: String, expect: Expect, patch: VolumePatch) -> ApiResult<Changed> {
+        settings::change(&self.cluster, &name, &expect, &patch).await?;
+        self.changed(&name, None).await
     }
+}
+
+fn adoption_notice(catalogue: &Catalogue, name: &str) -> Option<String> {
+    catalogue.find_volume(name)?.automatic_targets().is_empty().then(|| {
+        format!(
+            "replicas do not store schedules or protection, so volume {name} has come back \
+             without any; if it had some, {SET_AGAIN}"
+        )
+    })
+}
+
+/// A stripe and the node that scrubs it, or the refusal at which the request ends.
+type ScrubStep = ApiResult<(NodeId, StripeId)>;
+
+fn plan_scrub(cluster: &Cluster, name: &str, expect: &Expect) -> ApiResult<Vec<ScrubStep>> {
+    let volume = errors::volume(cluster, name)?;
+    preconditions::check_id(&volume, expect)?;
+    preconditions::compare(cluster, &volume, expect)?;
+    let catalogue = cluster.catalogue();
+    let steps = volume.stripes().map(|stripe| {
+        scrubbing_node(&catalogue, stripe).map(|reader| (reader, stripe.id)).ok_or_else(|| {
+            let message = format!("no replica of volume {name} has been created yet");
+            ErrorBody::new(ErrorCode::Conflict, message, "try again")
+        })
+    });
+    Ok(steps.collect())
 }

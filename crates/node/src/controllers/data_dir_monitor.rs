@@ -101,11 +101,8 @@ fn is_full(path: &Path) -> io::Result<bool> {
     // Root may use blocks that do not count as available, and some file systems report no figures.
     // On one that cannot make this test, its figures decide.
     let allocate = || {
-        let file = rustix::fs::open(
-            path,
-            OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC,
-            Mode::empty(),
-        )?;
+        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+        let file = rustix::fs::open(path, flags, Mode::empty())?;
         rustix::fs::fallocate(file, FallocateFlags::empty(), 0, FULL_BELOW_BYTES)
     };
     Ok(fs.f_blocks > 0

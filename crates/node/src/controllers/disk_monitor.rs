@@ -26,7 +26,7 @@ use rustix::io::Errno;
 use std::{
     collections::BTreeMap,
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 use tokio::task::spawn_blocking;
@@ -93,11 +93,14 @@ impl DiskMonitor {
     /// Reports the disks that have not opened, and returns the controller.
     pub(crate) fn start(self, store: StoreConfig) -> impl Controller {
         for UnopenedDisk { config, cause } in self.disks.unopened() {
-            let path = config.path.display();
-            self.cluster.events.record(format!("disk {path}: is out of service: {cause}"));
+            self.record(&config.path, &format!("is out of service: {cause}"));
         }
         let (checks, reopens, not_before) = Default::default();
         DiskChecks { monitor: self, store, checks, reopens, not_before }
+    }
+
+    fn record(&self, path: &Path, what: &str) {
+        self.cluster.events.record(format!("disk {}: {what}", path.display()));
     }
 
     async fn check(self, drive: DriveId, config: DiskConfig) {
@@ -113,7 +116,7 @@ impl DiskMonitor {
                 if was_reported {
                     self.disks.set_fault(drive, None);
                     tracing::info!(disk = %drive, %path, "the disk's files are back in place");
-                    self.cluster.events.record(format!("disk {path}: its files are back in place"));
+                    self.record(&config.path, "its files are back in place");
                 }
                 return self.resize(drive, &config, &extent).await;
             }
@@ -122,7 +125,7 @@ impl DiskMonitor {
         let cause = format!("the node cannot reopen this disk after a restart: {fault}");
         let report = |what: &str| {
             tracing::error!(disk = %drive, %path, "the disk has a fault: {what}");
-            self.cluster.events.record(format!("disk {path}: {what}"));
+            self.record(&config.path, what);
         };
         if !was_reported {
             report(&cause);
@@ -164,14 +167,8 @@ impl DiskMonitor {
     ) -> Option<Result<DiskSize, BackingFault>> {
         let mut files = Vec::new();
         for part in drive.parts() {
-            files.extend(
-                self.cluster
-                    .shard
-                    .of_disk(part)
-                    .run(move |shard| async move { shard.backing(part) })
-                    .await
-                    .ok()??,
-            );
+            let shard = self.cluster.shard.of_disk(part);
+            files.extend(shard.run(move |it| async move { it.backing(part) }).await.ok()??);
         }
         let config = config.clone();
         self.disks.set_check_began(drive, Some(Instant::now()));
@@ -204,11 +201,9 @@ impl DiskMonitor {
         }
         if plan::is_resized(before, extent.capacity_bytes, extent.device_bytes.is_some()) {
             self.disks.set_capacity(drive, extent.capacity_bytes);
-            let (path, from, to) =
-                (config.path.display(), before >> 20, extent.capacity_bytes >> 20);
-            self.cluster
-                .events
-                .record(format!("disk {path}: its capacity changed from {from} to {to} MiB"));
+            let (from, to) = (before >> 20, extent.capacity_bytes >> 20);
+            let change = format!("its capacity changed from {from} to {to} MiB");
+            self.record(&config.path, &change);
         }
     }
 
@@ -234,9 +229,7 @@ impl DiskMonitor {
             Ok(drive) => {
                 let what =
                     if self.disks.has_all_parts(drive) { "is" } else { "its intact parts are" };
-                self.cluster
-                    .events
-                    .record(format!("disk {}: {what} back in service", path.display()));
+                self.record(&path, &format!("{what} back in service"));
                 let opened = self.known_disks.clone();
                 if let Ok(Err(error)) = spawn_blocking(move || opened.record([(path, drive)])).await
                 {
@@ -273,9 +266,8 @@ impl DiskMonitor {
             Ok::<_, ReopenError>((prepared.find_parts().map_err(Box::new)?, store))
         });
         let (prepared, store) = trial.await.map_err(io::Error::from)??;
-        Ok(add_to_shards(&self.cluster.shard, prepared, &store, &self.disks, true)
-            .await
-            .map_err(Box::new)?)
+        let added = add_to_shards(&self.cluster.shard, prepared, &store, &self.disks, true).await;
+        Ok(added.map_err(Box::new)?)
     }
 }
 

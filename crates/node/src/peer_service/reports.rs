@@ -1,6 +1,7 @@
 //! Answers queries about this node's state and the contents of its replicas.
 
-use crate::context::NodeContext;
+use super::{snapshots, state};
+use crate::{api::disks, context::NodeContext};
 use holdfast_api::types::{AddDisk, ErrorBody, ReplicaState, VolumeState};
 use holdfast_cluster::{
     Cluster,
@@ -19,8 +20,8 @@ use holdfast_engine::{
 };
 use holdfast_reconcile::label_report;
 use holdfast_replica::{ReadError, SlotDigest, VolumeReport};
-use holdfast_serving::{clients::HostConnections, unavailability};
-use holdfast_types::{DiskId, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo, StripeId, VolumeId};
+use holdfast_serving::{clients::HostConnections, reservations, shard_exports, unavailability};
+use holdfast_types::{ReplicaId, SLOT_BLOCKS, SLOT_BYTES, StripeId, VolumeId};
 use std::collections::BTreeMap;
 
 /// Why a query fails. The node that asked receives the text.
@@ -32,8 +33,8 @@ pub(super) enum AnswerError {
     DiskFailed(String),
     #[error("the replica is not on its disk")]
     NoReplica,
-    #[error("{0}")]
-    Disk(ErrorBody),
+    #[error(transparent)]
+    Api(#[from] ErrorBody),
     #[error(transparent)]
     Replica(#[from] ReplicaError),
     #[error(transparent)]
@@ -59,13 +60,13 @@ pub(crate) async fn handle_query(context: &NodeContext, question: PeerQuery) -> 
 
 async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerResponse, AnswerError> {
     if let Some((request, reply)) = released::translate(&question) {
-        let state = Box::pin(super::state::gather(context, &request)).await?;
+        let state = Box::pin(state::gather(context, &request)).await?;
         return reply(state).ok_or(AnswerError::Incomplete);
     }
-    match question {
+    let (cluster, shard) = (&context.cluster, &context.cluster.shard);
+    Ok(match question {
         PeerQuery::State(request) => {
-            let state = Box::pin(super::state::gather(context, &request)).await?;
-            Ok(PeerResponse::State(Box::new(state)))
+            PeerResponse::State(Box::new(Box::pin(state::gather(context, &request)).await?))
         }
         PeerQuery::Report
         | PeerQuery::ReportOf { .. }
@@ -76,90 +77,80 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
         | PeerQuery::Portal
         | PeerQuery::Portals
         | PeerQuery::Exposure => unreachable!("the node's state answers {question:?}"),
-        PeerQuery::Hold { stripe: volume, replica, elapsed_ms: for_ms } => {
-            hold(&context.cluster, volume, replica, for_ms).await
+        PeerQuery::Hold { stripe, replica, elapsed_ms: for_ms } => {
+            shard.hold(disk_of(cluster, stripe, replica).await?.disk, stripe, for_ms).await?;
+            PeerResponse::Held(disk_of(cluster, stripe, replica).await?)
         }
-        PeerQuery::Release { stripe: volume, replica } => {
-            release(&context.cluster, volume, replica).await
+        PeerQuery::Release { stripe, replica } => {
+            shard.release(disk_of(cluster, stripe, replica).await?.disk, stripe).await?;
+            PeerResponse::Done
         }
-        PeerQuery::Digest { stripe: volume, replica, at, from, count } => {
-            digest(&context.cluster, volume, replica, at, from, count).await
-        }
-        PeerQuery::Snapshot { stripe: volume, query } => {
-            super::snapshots::answer(&context.cluster, volume, query)
-                .await
-                .map(PeerResponse::Snapshot)
-        }
-        PeerQuery::ReadView { view, read } => Ok(context.backups.read_view(view, read).await?),
-        PeerQuery::RefreshReservations { volume } => {
-            let refreshed =
-                holdfast_serving::reservations::catch_up(&context.cluster, volume, 0).await;
-            Ok(refreshed.map_or_else(
-                |_| PeerResponse::Failed("its catalogue cannot catch up".to_owned()),
-                |()| PeerResponse::Done,
-            ))
-        }
-        PeerQuery::Stopping { node } => {
-            if node != context.cluster.me.id {
-                let shards = &context.cluster.shard;
-                let needs =
-                    shards.each(move |shard| async move { shard.node_is_stopping(node) }).await?;
-                if needs.contains(&true) {
-                    return Ok(PeerResponse::StillNeeded);
-                }
+        PeerQuery::Digest { stripe, replica, at, from, count } => {
+            let disk = disk_of(cluster, stripe, replica).await?.disk;
+            match shard.digest(disk, stripe, at, from, count.min(DIGEST_SLOTS)).await? {
+                Err(ReadError::Corrupt { block }) => PeerResponse::Corrupt(block),
+                slots => PeerResponse::Digest(slots?.iter().map(slot_checksums).collect()),
             }
-            Ok(PeerResponse::Done)
         }
-        PeerQuery::Backup(query) => {
-            Ok(PeerResponse::Transfers(context.backups.answer(query).await?))
+        PeerQuery::Snapshot { stripe, query } => {
+            PeerResponse::Snapshot(snapshots::answer(cluster, stripe, query).await?)
         }
-        PeerQuery::Diagnostics(query) => Ok(PeerResponse::Diagnostics(
-            context.health.diagnostics.answer(&context.cluster, query).await?,
-        )),
-        PeerQuery::Usage { volume } => Ok(PeerResponse::Usage(usage(context, volume))),
-        PeerQuery::Events { since_ms } => {
-            Ok(PeerResponse::Events(context.cluster.events.since(since_ms)))
+        PeerQuery::ReadView { view, read } => context.backups.read_view(view, read).await?,
+        PeerQuery::RefreshReservations { volume } => {
+            match reservations::catch_up(cluster, volume, 0).await {
+                Ok(()) => PeerResponse::Done,
+                Err(_) => PeerResponse::Failed("its catalogue cannot catch up".to_owned()),
+            }
         }
-        PeerQuery::RebuildProgress { stripe: volume } => {
-            rebuild_progress(&context.cluster, volume).await.map(PeerResponse::RebuildProgress)
+        PeerQuery::Stopping { node } if node == cluster.me.id => PeerResponse::Done,
+        PeerQuery::Stopping { node } => {
+            let needs = shard.each(move |it| async move { it.node_is_stopping(node) }).await?;
+            if needs.contains(&true) { PeerResponse::StillNeeded } else { PeerResponse::Done }
         }
-        PeerQuery::SurvivingState { stripe: volume, replica } => {
-            surviving_state(&context.cluster, volume, replica)
-                .await
-                .map(PeerResponse::SurvivingState)
+        PeerQuery::Backup(query) => PeerResponse::Transfers(context.backups.answer(query).await?),
+        PeerQuery::Diagnostics(query) => {
+            PeerResponse::Diagnostics(context.health.diagnostics.answer(cluster, query).await?)
         }
-        PeerQuery::Orphans => orphans(&context.cluster).await.map(PeerResponse::Orphans),
-        PeerQuery::Clock => Ok(PeerResponse::Clock(holdfast_trust::now_s())),
+        PeerQuery::Usage { volume } => PeerResponse::Usage(usage(context, volume)),
+        PeerQuery::Events { since_ms } => PeerResponse::Events(cluster.events.since(since_ms)),
+        PeerQuery::RebuildProgress { stripe } => {
+            let status = shard.status_of(vec![stripe]).await?;
+            let found = status.catch_ups.iter().find(|catch_up| catch_up.volume == stripe);
+            PeerResponse::RebuildProgress(found.map(RebuildReport::from))
+        }
+        PeerQuery::SurvivingState { stripe, replica } => {
+            PeerResponse::SurvivingState(surviving_state(cluster, stripe, replica).await?)
+        }
+        PeerQuery::Orphans => PeerResponse::Orphans(orphans(cluster).await?),
+        PeerQuery::Clock => PeerResponse::Clock(holdfast_trust::now_s()),
         PeerQuery::SharedSpace(query) => {
-            super::snapshots::space(&context.cluster, query).await.map(PeerResponse::SharedSpace)
+            PeerResponse::SharedSpace(snapshots::space(cluster, query).await?)
         }
         PeerQuery::CatchUp => {
-            Ok(security::catch_up(&context.security).await.map(|()| PeerResponse::Done)?)
+            security::catch_up(&context.security).await.map(|()| PeerResponse::Done)?
         }
         PeerQuery::Audit { since_ms } => {
-            let entries = context.security.audit.since(since_ms).await;
-            Ok(PeerResponse::Audit(entries?.into_iter().map(Into::into).collect()))
+            let entries = context.security.audit.since(since_ms).await?;
+            PeerResponse::Audit(entries.into_iter().map(Into::into).collect())
         }
         PeerQuery::CanUnwrapKey { volume, wrapped } => {
-            let checked = volume_keys::check(&context.security, volume, &wrapped).await;
-            Ok(checked.map(|()| PeerResponse::Done)?)
+            volume_keys::check(&context.security, volume, &wrapped).await?;
+            PeerResponse::Done
         }
         PeerQuery::AddDisk { path, capacity_bytes, overwrite, take_over } => {
             let add = AddDisk { node: None, path, capacity_bytes, overwrite, take_over };
-            let added = crate::api::disks::add_for_peer(context, add).await;
-            added.map(PeerResponse::DiskAdded).map_err(AnswerError::Disk)
+            PeerResponse::DiskAdded(disks::add_for_peer(context, add).await?)
         }
         PeerQuery::RemoveDisk { drive } => {
-            let removed = crate::api::disks::remove_for_peer(context, drive).await;
-            removed.map(|()| PeerResponse::Done).map_err(AnswerError::Disk)
+            disks::remove_for_peer(context, drive).await.map(|()| PeerResponse::Done)?
         }
-        PeerQuery::Scrub { stripe: volume, begin } => {
+        PeerQuery::Scrub { stripe, begin } => {
             if begin {
-                context.scrubs.request(volume);
+                context.scrubs.request(stripe);
             }
-            Ok(PeerResponse::Scrub(context.scrubs.of(volume)))
+            PeerResponse::Scrub(context.scrubs.of(stripe))
         }
-    }
+    })
 }
 
 /// Lists the replicas of volumes that the catalogue lacks.
@@ -187,15 +178,6 @@ fn usage(context: &NodeContext, volume: VolumeId) -> UsageReport {
     }
 }
 
-async fn rebuild_progress(
-    cluster: &Cluster,
-    stripe: StripeId,
-) -> Result<Option<RebuildReport>, AnswerError> {
-    let shard = cluster.shard.status_of(vec![stripe]).await?;
-    let found = shard.catch_ups.iter().find(|catch_up| catch_up.volume == stripe);
-    Ok(found.map(RebuildReport::from))
-}
-
 async fn surviving_state(
     cluster: &Cluster,
     stripe: StripeId,
@@ -206,9 +188,7 @@ async fn surviving_state(
         let mut held = disk.replicas.iter();
         Some((disk, held.find(|held| (held.stripe, held.replica) == (stripe, replica))?))
     });
-    let Some((disk, held)) = held else {
-        return Err(AnswerError::NoDisk);
-    };
+    let (disk, held) = held.ok_or(AnswerError::NoDisk)?;
     match &disk.failure {
         Some(failure) => Err(AnswerError::DiskFailed(failure.clone())),
         None => Ok(SurvivingState::of(held)),
@@ -229,19 +209,13 @@ pub(super) async fn report(
             (shard, volumes)
         }
     };
-    let shard =
-        holdfast_serving::shard_exports::with_connections(&context.cluster.shard, shard).await?;
+    let shard = shard_exports::with_connections(&context.cluster.shard, shard).await?;
     let disks = shard.disks.iter().map(|disk| local_disk(context, disk)).collect();
     let replicas = shard.disks.iter().flat_map(local_replicas).collect();
     let engines = shard.volumes.iter().map(|volume| local_engine(context, volume)).collect();
     let waiting = unavailable_volumes(context, &shard, failed);
-    Ok(NodeReport {
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        disks,
-        engines,
-        replicas,
-        waiting,
-    })
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    Ok(NodeReport { version, disks, engines, replicas, waiting })
 }
 
 /// Lists the volumes that are attached here but not serving, with the reason that clients also get.
@@ -250,25 +224,15 @@ fn unavailable_volumes(
     shard: &ShardStatus,
     failed: Vec<VolumeId>,
 ) -> Vec<(StripeId, Obstacle)> {
-    let mut waiting: BTreeMap<StripeId, Obstacle> = failed
-        .into_iter()
-        .map(|volume| {
-            (
-                volume.first_stripe(),
-                unavailability::no_engine_reason(
-                    &context.cluster,
-                    &context.attachments,
-                    shard,
-                    volume,
-                ),
-            )
-        })
-        .collect();
-    for volume in shard.volumes.iter().filter(|volume| volume.stopped.is_none()) {
-        if let Some(obstacle) =
-            unavailability::engine_reason(&context.cluster, &context.attachments, volume)
-        {
-            waiting.insert(volume.volume, obstacle);
+    let (cluster, failures) = (&context.cluster, &context.attachments);
+    let mut waiting = BTreeMap::new();
+    for volume in failed {
+        let obstacle = unavailability::no_engine_reason(cluster, failures, shard, volume);
+        waiting.insert(volume.first_stripe(), obstacle);
+    }
+    for engine in shard.volumes.iter().filter(|engine| engine.stopped.is_none()) {
+        if let Some(obstacle) = unavailability::engine_reason(cluster, failures, engine) {
+            waiting.insert(engine.volume, obstacle);
         }
     }
     waiting.into_iter().collect()
@@ -312,6 +276,19 @@ fn local_replicas(disk: &DiskStatus) -> impl Iterator<Item = ReplicaReport> {
 fn local_engine(context: &NodeContext, volume: &VolumeStatus) -> EngineReport {
     let counters = volume.counters;
     let geometry = context.exports.geometry(volume.volume.volume());
+    let members = volume.members.iter().map(|copy| MemberReport {
+        replica: copy.replica,
+        node: copy.node,
+        state: match copy.state {
+            MemberState::Down => ReplicaState::Down,
+            MemberState::Joining => ReplicaState::Joining,
+            MemberState::CatchingUp => ReplicaState::CatchingUp,
+            MemberState::Streaming => ReplicaState::Streaming,
+            MemberState::Slow => ReplicaState::Slow,
+            MemberState::Lost => ReplicaState::Lost,
+        },
+        matched: copy.matched,
+    });
     EngineReport {
         stripe: volume.volume,
         state: match (volume.state, &volume.stopped) {
@@ -337,23 +314,7 @@ fn local_engine(context: &NodeContext, volume: &VolumeStatus) -> EngineReport {
             flushes: counters.flushes,
             errors: counters.errors,
         },
-        members: volume
-            .members
-            .iter()
-            .map(|copy| MemberReport {
-                replica: copy.replica,
-                node: copy.node,
-                state: match copy.state {
-                    MemberState::Down => ReplicaState::Down,
-                    MemberState::Joining => ReplicaState::Joining,
-                    MemberState::CatchingUp => ReplicaState::CatchingUp,
-                    MemberState::Streaming => ReplicaState::Streaming,
-                    MemberState::Slow => ReplicaState::Slow,
-                    MemberState::Lost => ReplicaState::Lost,
-                },
-                matched: copy.matched,
-            })
-            .collect(),
+        members: members.collect(),
     }
 }
 
@@ -366,46 +327,6 @@ pub(super) async fn disk_of(
     let shard = cluster.shard.status_of(vec![stripe]).await?;
     let mut held = shard.disks.iter().flat_map(local_replicas);
     held.find(|held| (held.stripe, held.replica) == (stripe, replica)).ok_or(AnswerError::NoReplica)
-}
-
-async fn hold(
-    cluster: &Cluster,
-    stripe: StripeId,
-    replica: ReplicaId,
-    for_ms: u64,
-) -> Result<PeerResponse, AnswerError> {
-    let disk = disk_of(cluster, stripe, replica).await?.disk;
-    let held = cluster.shard.hold(disk, stripe, for_ms).await;
-    held?;
-    Ok(PeerResponse::Held(disk_of(cluster, stripe, replica).await?))
-}
-
-async fn release(
-    cluster: &Cluster,
-    stripe: StripeId,
-    replica: ReplicaId,
-) -> Result<PeerResponse, AnswerError> {
-    let disk: DiskId = disk_of(cluster, stripe, replica).await?.disk;
-    let released = cluster.shard.release(disk, stripe).await;
-    released?;
-    Ok(PeerResponse::Done)
-}
-
-async fn digest(
-    cluster: &Cluster,
-    stripe: StripeId,
-    replica: ReplicaId,
-    at: Lsn,
-    from: SlotNo,
-    count: u64,
-) -> Result<PeerResponse, AnswerError> {
-    let disk = disk_of(cluster, stripe, replica).await?.disk;
-    match cluster.shard.digest(disk, stripe, at, from, count.min(DIGEST_SLOTS)).await {
-        Ok(Ok(slots)) => Ok(PeerResponse::Digest(slots.iter().map(slot_checksums).collect())),
-        Ok(Err(ReadError::Corrupt { block })) => Ok(PeerResponse::Corrupt(block)),
-        Ok(Err(error)) => Err(error.into()),
-        Err(error) => Err(error.into()),
-    }
 }
 
 pub(super) fn slot_checksums(digest: &SlotDigest) -> SlotChecksums {

@@ -1,6 +1,7 @@
 //! Serves one connection of a restricted node (ADR 0115).
 
 use super::NodePeerHandler;
+use crate::api::restricted::{answer, leader};
 use holdfast_api::{
     AuditEvent,
     types::{ErrorBody, ErrorCode, Reason},
@@ -16,7 +17,7 @@ use holdfast_cluster::{
 };
 use holdfast_io::net::{ShutdownHandle, Stream};
 use holdfast_link::gate::admission::{self, AdmissionRequest};
-use holdfast_meta::Node;
+use holdfast_meta::{Catalogue, Node};
 use holdfast_serving::admission::RestrictedClient;
 use holdfast_trust::Fingerprint;
 use holdfast_types::NodeId;
@@ -70,18 +71,7 @@ pub(super) async fn serve(
                 return send(&mut stream, &Reply::Refused(error)).await;
             }
         };
-        let basis = match permit {
-            Permit::Token(_) => None,
-            Permit::Holder(node, volume) if matches!(request, Request::Open { .. }) => {
-                let is_here = volume.attached.is_some_and(|at| at.node == cluster.me.id);
-                let number = catalogue.attachment_of(volume, node.id).filter(|_| is_here);
-                Some(Basis::new(node, number.map(|it| (volume.id, it))))
-            }
-            Permit::Member(node) if matches!(request, Request::Tunnel { .. }) => {
-                Some(Basis::of_tunnel(node))
-            }
-            Permit::Member(node) | Permit::Holder(node, _) => Some(Basis::new(node, None)),
-        };
+        let basis = basis(cluster, &catalogue, &request, permit);
         if let Some(basis) = basis.filter(|it| watched != Some(*it)) {
             security.restricted.watch(cluster, basis, &stream);
             watched = Some(basis);
@@ -96,17 +86,12 @@ pub(super) async fn serve(
             return send(&mut stream, &Reply::Refused(error)).await;
         }
         if let Request::Tunnel { address } = &request {
-            let is_listed =
-                catalogue.storage_nodes().any(|it| it.peer == *address && it.id != cluster.me.id);
-            if is_listed {
-                return Box::pin(tunnel(stream, address)).await;
-            }
-            let cause = "a tunnel can lead only to another storage node";
-            let error = ErrorBody::new(ErrorCode::Forbidden, cause, "");
-            return send(&mut stream, &Reply::Refused(error)).await;
+            return match check_tunnel(cluster, &catalogue, address) {
+                Ok(()) => Box::pin(tunnel(stream, address)).await,
+                Err(error) => send(&mut stream, &Reply::Refused(error)).await,
+            };
         }
-        let reply =
-            crate::api::restricted::answer(context, &catalogue, (key, from), request, permit).await;
+        let reply = answer(context, &catalogue, (key, from), request, permit).await;
         let reply = reply.unwrap_or_else(Reply::Refused);
         send(&mut stream, &reply).await?;
         match (reply, permit) {
@@ -125,6 +110,34 @@ pub(super) async fn serve(
     }
 }
 
+/// What must stay true in the catalogue for the connection of this request to stay open.
+fn basis(
+    cluster: &Cluster,
+    catalogue: &Catalogue,
+    request: &Request,
+    permit: Permit<'_>,
+) -> Option<Basis> {
+    match permit {
+        Permit::Token(_) => None,
+        Permit::Holder(node, volume) if matches!(request, Request::Open { .. }) => {
+            let is_here = volume.attached.is_some_and(|at| at.node == cluster.me.id);
+            let number = catalogue.attachment_of(volume, node.id).filter(|_| is_here);
+            Some(Basis::new(node, number.map(|it| (volume.id, it))))
+        }
+        Permit::Member(node) if matches!(request, Request::Tunnel { .. }) => {
+            Some(Basis::of_tunnel(node))
+        }
+        Permit::Member(node) | Permit::Holder(node, _) => Some(Basis::new(node, None)),
+    }
+}
+
+fn check_tunnel(cluster: &Cluster, catalogue: &Catalogue, address: &str) -> Result<(), ErrorBody> {
+    let is_listed =
+        catalogue.storage_nodes().any(|it| it.peer == address && it.id != cluster.me.id);
+    let cause = "a tunnel can lead only to another storage node";
+    is_listed.then_some(()).ok_or_else(|| ErrorBody::new(ErrorCode::Forbidden, cause, ""))
+}
+
 /// Refuses all but one of the processes that have a node's key (ADR 0124). The engine's node guards its
 /// volumes. Only the leader calls a process a duplicate, so two nodes cannot each stop the other's choice.
 fn admit(
@@ -134,7 +147,7 @@ fn admit(
     from: SocketAddr,
     connection: &mut Option<ShutdownHandle>,
 ) -> Result<(), ErrorBody> {
-    let leads = || crate::api::restricted::leader(cluster) == Some(cluster.me.id);
+    let leads = || leader(cluster) == Some(cluster.me.id);
     let (node, process, is_final) = match (request, permit) {
         (Request::Report { process, .. }, Permit::Member(node))
             if process.standing == Standing::Duplicate || leads() =>
@@ -149,11 +162,8 @@ fn admit(
         _ => return Ok(()),
     };
     let Node { id, name, .. } = node;
-    let (message, remedy, reason) = match cluster.restricted_processes.admit(
-        *id,
-        (process, from),
-        connection,
-    ) {
+    let verdict = cluster.restricted_processes.admit(*id, (process, from), connection);
+    let (message, remedy, reason) = match verdict {
         Verdict::Served => {
             if matches!(request, Request::Open { .. }) {
                 cluster.restricted_processes.record_use(*id, process.id);

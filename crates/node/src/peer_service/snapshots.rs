@@ -9,6 +9,7 @@ use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_replica::ReadError;
 use holdfast_types::StripeId;
 use holdfast_wire::Refusal;
+use std::time::Instant;
 
 pub(super) async fn answer(
     cluster: &Cluster,
@@ -62,10 +63,7 @@ pub(super) async fn space(
         }
         SpaceQuery::MakeRoom(disk, room, volume) => {
             if cluster.catalogue().part(disk).is_some() {
-                cluster
-                    .room_requests
-                    .lock()
-                    .insert(disk, (room, volume, std::time::Instant::now()));
+                cluster.room_requests.lock().insert(disk, (room, volume, Instant::now()));
             }
             SpaceResponse::Bytes(None)
         }

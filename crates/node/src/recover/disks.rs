@@ -14,7 +14,11 @@ use holdfast_replica::{
     inventory::{InventoriedReplica, left_on},
 };
 use holdfast_types::{NodeId, advice};
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+};
 
 /// The default disk inside the data directory, which is used if none is configured.
 const OWN_DISK: &str = "disk";
@@ -49,8 +53,8 @@ pub(super) fn read(
         }
     }
     let read_parts = |path: PathBuf| {
-        let read = |part: std::io::Result<Box<dyn holdfast_io::Disk>>| {
-            left_on(&mut *part?).map_err(std::io::Error::other)
+        let read = |part: io::Result<Box<dyn holdfast_io::Disk>>| {
+            left_on(&mut *part?).map_err(io::Error::other)
         };
         let parts = match Drive::at(&path, None) {
             Ok(drive) => drive.open_each(search_paths.log_disk).map(read).collect(),
@@ -61,14 +65,11 @@ pub(super) fn read(
     for (path, part) in paths.into_iter().flat_map(read_parts) {
         match part {
             Ok(left) => {
-                let (disk, replicas) =
-                    (left.disk, left.replicas.iter().map(label_report).collect());
-                let path = path.display().to_string();
-                let doubtful = left.replicas.into_iter().filter(|held| held.doubtful).collect();
-                found.push(ScannedDisk {
-                    disk: FoundDisk { disk, path, replicas },
-                    suspect: doubtful,
-                });
+                let replicas = left.replicas.iter().map(label_report).collect();
+                let disk =
+                    FoundDisk { disk: left.disk, path: path.display().to_string(), replicas };
+                let suspect = left.replicas.into_iter().filter(|held| held.doubtful).collect();
+                found.push(ScannedDisk { disk, suspect });
             }
             Err(error) => {
                 unread.push(format!("the disk {} could not be read: {error}", path.display()));
@@ -78,8 +79,8 @@ pub(super) fn read(
     (found, unread)
 }
 
-fn is_same(one: &std::path::Path, other: &std::path::Path) -> bool {
-    let whole = |path: &std::path::Path| path.canonicalize().ok();
+fn is_same(one: &Path, other: &Path) -> bool {
+    let whole = |path: &Path| path.canonicalize().ok();
     one == other || whole(one).is_some_and(|one| Some(one) == whole(other))
 }
 
@@ -116,10 +117,7 @@ pub(super) fn uncertain(export: &CatalogueExport, found: &[ScannedDisk]) -> Vec<
         match catalogue.stripe(held.stripe) {
             Some(stripe) => warnings.extend(compared(export, stripe, held)),
             None => {
-                let name = held
-                    .replica_label
-                    .as_ref()
-                    .map(|replica_label| format!(" ({})", replica_label.name));
+                let name = held.replica_label.as_ref().map(|label| format!(" ({})", label.name));
                 warnings.push(format!(
                     "this node has a replica of volume {}{}, which is not in the catalogue \
                      because it was created later or deleted; once the cluster is running, \
@@ -178,12 +176,8 @@ fn compared(export: &CatalogueExport, stripe: StripeRef<'_>, held: &LabelReport)
              until the listed replicas are back, and `{recover}` offers it if they are lost",
             recover = advice::recover(&name)
         )),
-        Some(_) if export.log_index == 0 => {
-            let nodes = held
-                .replica_label
-                .as_ref()
-                .map(|replica_label| replica_label.nodes.join(", "))
-                .unwrap_or_default();
+        Some(label) if export.log_index == 0 => {
+            let nodes = label.nodes.join(", ");
             Some(match stripe.set.members.len() {
                 1 => format!(
                     "volume {name}: its only replica is on this node; if the volume was deleted \

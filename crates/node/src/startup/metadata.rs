@@ -7,7 +7,7 @@ use holdfast_local::{DataDir, catalogue_backups};
 use holdfast_meta::{
     CatalogueExport, MetaConfig, MetaError, MetaGroup, RefetchError, Transport, refetch_store,
 };
-use holdfast_types::advice;
+use holdfast_types::{ClusterId, advice};
 use std::{
     collections::BTreeSet,
     sync::Arc,
@@ -37,16 +37,7 @@ pub(super) async fn open(
         Err(damage @ MetaError::Damaged { .. }) => damage,
         opened => return opened,
     };
-    let mut contacts: BTreeSet<String> = config.seeds.iter().cloned().collect();
-    let mut cluster = None;
-    if let Some(copy) = newest_copy(data) {
-        cluster = Some(copy.cluster);
-        let mut peers = copy.voters();
-        peers.extend(copy.catalogue().storage_nodes().map(|it| (it.id, it.peer.clone())));
-        peers.remove(&config.node);
-        contacts.extend(peers.into_values());
-    }
-    contacts.retain(|at| !at.is_empty() && *at != config.advertise);
+    let (contacts, cluster) = contacts(&config, newest_copy(data));
     if contacts.is_empty() {
         return Err(MetaError::Config(format!(
             "{damage}, and this node knows no other; if the cluster has other nodes, name one with \
@@ -58,9 +49,8 @@ pub(super) async fn open(
     let started = Instant::now();
     let mut logged_at: Option<Instant> = None;
     loop {
-        let contacts: Vec<String> = contacts.iter().cloned().collect();
-        let cause = match refetch_store(config.clone(), transport.clone(), contacts, cluster).await
-        {
+        let fetched = refetch_store(config.clone(), transport.clone(), contacts.clone(), cluster);
+        let cause = match fetched.await {
             Ok(()) => break,
             Err(RefetchError::Fatal(error)) => return Err(error),
             Err(RefetchError::Unavailable(cause)) => cause,
@@ -83,6 +73,22 @@ pub(super) async fn open(
     tracing::warn!("{outcome}");
     events.record(format!("node {name}: {outcome}"));
     MetaGroup::open(config, transport).await
+}
+
+/// The addresses of the other nodes that may have the metadata, and their cluster if it is known.
+fn contacts(
+    config: &MetaConfig,
+    copy: Option<CatalogueExport>,
+) -> (Vec<String>, Option<ClusterId>) {
+    let mut contacts: BTreeSet<String> = config.seeds.iter().cloned().collect();
+    if let Some(copy) = &copy {
+        let mut peers = copy.voters();
+        peers.extend(copy.catalogue().storage_nodes().map(|it| (it.id, it.peer.clone())));
+        peers.remove(&config.node);
+        contacts.extend(peers.into_values());
+    }
+    contacts.retain(|at| !at.is_empty() && *at != config.advertise);
+    (contacts.into_iter().collect(), copy.map(|it| it.cluster))
 }
 
 /// The newest readable copy of the catalogue, which names the cluster and its nodes.

@@ -2,8 +2,11 @@
 
 use super::listeners::advertised_peer;
 use holdfast_io::{BackendChoice, net::Address, open_disk};
-use holdfast_local::listen::{listen, open_to_group};
-use holdfast_local::{Config, NodeError, disks::log_disk};
+use holdfast_local::{
+    Config, NodeError,
+    disks::log_disk,
+    listen::{listen, open_to_group},
+};
 use holdfast_serving::{iscsi_sessions, nvme_controllers};
 
 /// Checks that a node could start with these settings, while its predecessor still has the data

@@ -3,9 +3,11 @@
 use crate::context::NodeContext;
 use holdfast_api::types::{AttachVolume, CreateVolume, ErrorBody, ErrorCode, Expect};
 use holdfast_cluster::{Cluster, ReadyVolume, uri};
+use holdfast_engine::runtime::DiskStatus;
 use holdfast_local::{NodeError, VolumeConfig, disk_format};
 use holdfast_meta::{Catalogue, MetaError};
 use holdfast_serving::{nvme_paths, portals};
+use holdfast_volumes::{attach, creation};
 use std::{path::PathBuf, time::Duration};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -35,10 +37,10 @@ pub(crate) async fn start(
 ) -> Result<Option<ReadyVolume>, NodeError> {
     let Some(wanted) = wanted else { return Ok(None) };
     refuse_foreign_disk(context).await?;
-    let name = wanted.name.to_string();
+    let (cluster, name) = (&context.cluster, wanted.name.to_string());
     let failed =
         |error: ErrorBody| NodeError::Volume { name: name.clone(), reason: error.to_string() };
-    let created = context.cluster.catalogue().by_name(&wanted.name).is_none();
+    let created = cluster.catalogue().by_name(&wanted.name).is_none();
     if created {
         let create = CreateVolume {
             name: name.clone(),
@@ -46,24 +48,15 @@ pub(crate) async fn start(
             logical_block_bytes: wanted.logical_block_bytes,
             ..CreateVolume::default()
         };
-        holdfast_volumes::creation::create(&context.cluster, &context.security, create)
-            .await
-            .map_err(failed)?;
+        creation::create(cluster, &context.security, create).await.map_err(failed)?;
     }
-    let Some(volume) = context.cluster.catalogue().by_name(&wanted.name).cloned() else {
+    let Some(volume) = cluster.catalogue().by_name(&wanted.name).cloned() else {
         let error = ErrorBody::new(ErrorCode::Conflict, "it was deleted meanwhile", "");
         return Err(failed(error));
     };
     if volume.attached.is_none() {
         let attach = AttachVolume { node: None, read_only: false };
-        let proposed = holdfast_volumes::attach::propose(
-            &context.cluster,
-            &volume,
-            &Expect::default(),
-            &attach,
-        )
-        .await;
-        proposed.map_err(failed)?;
+        attach::propose(cluster, &volume, &Expect::default(), &attach).await.map_err(failed)?;
     }
     while context.exports.geometry(volume.id).is_none() {
         if let Some(reason) = context.attachments.failure_reason(volume.id) {
@@ -73,47 +66,30 @@ pub(crate) async fn start(
     }
     let (size_bytes, logical_block_bytes) = (volume.size_bytes, volume.logical_block_bytes);
     // The catalogue is read again, because the target's portals depend on the new attachment.
-    let catalogue = context.cluster.catalogue();
-    let attached = catalogue.volume(volume.id);
-    let iscsi = attached.and_then(|volume| {
-        uri::of_target(&portals::target(
-            &context.portals,
-            context.cluster.me.id,
-            &catalogue,
-            volume,
-        ))
-    });
-    let nvme = attached.and_then(|volume| {
-        nvme_paths::describe(&context.portals, context.cluster.me.id, &catalogue, volume)
-    });
+    let catalogue = cluster.catalogue();
+    let (attached, own, me) = (catalogue.volume(volume.id), &context.portals, cluster.me.id);
+    let iscsi = attached.and_then(|it| uri::of_target(&portals::target(own, me, &catalogue, it)));
+    let nvme = attached.and_then(|it| nvme_paths::describe(own, me, &catalogue, it));
     Ok(Some(ReadyVolume { name, size_bytes, logical_block_bytes, iscsi, nvme, created }))
 }
 
 /// Builds the error for a disk whose volumes are unknown to this data directory.
 pub(crate) async fn foreign_disk(cluster: &Cluster) -> NodeError {
     let Ok(status) = cluster.shard.status().await else { return NodeError::shard_gone() };
-    match status.disks.into_iter().find(|disk| !disk.replicas.is_empty()) {
-        Some(disk) => {
-            let path = PathBuf::from(disk.label);
-            let or = disk_format::overwrite_hint(&path, disk.disk.drive());
-            NodeError::OthersDisk { path, or }
-        }
-        None => MetaError::Forgotten.into(),
-    }
+    let used = status.disks.into_iter().find(|disk| !disk.replicas.is_empty());
+    used.map_or_else(|| MetaError::Forgotten.into(), others_disk)
+}
+
+fn others_disk(disk: DiskStatus) -> NodeError {
+    let path = PathBuf::from(disk.label);
+    let or = disk_format::overwrite_hint(&path, disk.disk.drive());
+    NodeError::OthersDisk { path, or }
 }
 
 /// Fails if a disk was rejected. In a quick start, that means that the user has combined the wrong
 /// disk and data directory.
 async fn refuse_foreign_disk(context: &NodeContext) -> Result<(), NodeError> {
-    let Ok(status) = context.cluster.shard.status().await else {
-        return Err(NodeError::shard_gone());
-    };
-    for disk in status.disks {
-        if context.disks.unregistered(disk.disk.drive()).is_some() {
-            let path = PathBuf::from(disk.label);
-            let or = disk_format::overwrite_hint(&path, disk.disk.drive());
-            return Err(NodeError::OthersDisk { path, or });
-        }
-    }
-    Ok(())
+    let status = context.cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
+    let is_rejected = |it: &DiskStatus| context.disks.unregistered(it.disk.drive()).is_some();
+    status.disks.into_iter().find(is_rejected).map_or(Ok(()), |disk| Err(others_disk(disk)))
 }

@@ -3,7 +3,7 @@
 use holdfast_engine::runtime::{SetProposal, ShardHandle, ShardParts, SpawnError};
 use holdfast_io::BufPool;
 use holdfast_local::{
-    Config, NodeError, SHARDS_MAX,
+    Config, NodeError, SHARDS_MAX, TimingConfig,
     disks::{self, CandidateDisk, DiskInventory},
     memory::{MemoryBudget, arena_bytes},
 };
@@ -11,16 +11,6 @@ use holdfast_meta::{FeatureLevel, MetaGroup};
 use holdfast_serving::client_limits;
 use holdfast_types::{DiskId, NodeId};
 use std::{num::NonZeroUsize, sync::mpsc, thread::available_parallelism};
-
-/// The settings of a shard, other than its disks.
-#[derive(Clone)]
-pub(super) struct ShardSettings {
-    pub(super) node: NodeId,
-    pub(super) lease_ms: u64,
-    pub(super) shrink_after_ms: u64,
-    pub(super) poll_us: u64,
-    pub(super) proposals: tokio::sync::mpsc::Sender<SetProposal>,
-}
 
 /// A compute node leaves most CPUs to its applications. It has a shard for this many, and at most this many shards.
 const COMPUTE_CPUS: usize = 4;
@@ -48,7 +38,8 @@ fn default_count(disks: usize, cpus: usize, client_bytes: u64) -> usize {
 pub(super) async fn start(
     config: &Config,
     candidates: Vec<CandidateDisk>,
-    settings: ShardSettings,
+    node: NodeId,
+    proposals: tokio::sync::mpsc::Sender<SetProposal>,
     inventory: &DiskInventory,
     forms_alone: bool,
 ) -> Result<(ShardHandle, Vec<CandidateDisk>), NodeError> {
@@ -83,8 +74,8 @@ pub(super) async fn start(
     }
     let builds = by_shard.into_iter().map(|parts| {
         let (store, inventory, report) = (config.store.clone(), inventory.clone(), report.clone());
-        let ShardSettings { node, lease_ms, shrink_after_ms, poll_us, proposals } =
-            settings.clone();
+        let TimingConfig { lease_ms, shrink_after_ms, poll_us, .. } = config.timing;
+        let proposals = proposals.clone();
         move || {
             let (pool, mut disks) = (BufPool::new(arena_bytes(count)), Vec::new());
             for (drive, index, config, is_required) in parts {

@@ -51,11 +51,8 @@ impl Tasks {
                 Some(Ok(Err(error))) => return error,
                 Some(Ok(Ok(()))) => {}
                 Some(Err(panic)) => {
-                    let source = std::io::Error::other(panic);
-                    return NodeError::System {
-                        what: "an internal task of the node failed",
-                        source,
-                    };
+                    let what = "an internal task of the node failed";
+                    return NodeError::System { what, source: std::io::Error::other(panic) };
                 }
                 None => std::future::pending().await,
             }

@@ -6,7 +6,7 @@
 use super::TakeoverError;
 use holdfast_api::{
     client::Client,
-    types::{NodeStatus, Status, VolumeStatus},
+    types::{Attachment, NodeStatus, Status, VolumeStatus},
 };
 use holdfast_cluster::uri;
 use holdfast_io::net::Address;
@@ -27,23 +27,29 @@ pub(super) async fn check(
     status: &Status,
 ) -> Result<(), TakeoverError> {
     let Some(me) = status.nodes.iter().find(|it| it.id == status.node) else { return Ok(()) };
-    let local = ClientHost::Local.to_string();
     for volume in &status.volumes {
-        let Some(attached) = &volume.attached else { continue };
-        if attached.node != me.name && !volume.relays.contains(&me.name) {
-            continue;
-        }
         let dropped = dropped(config, status, me, volume);
-        if dropped.is_empty() {
-            continue;
+        if !dropped.is_empty() {
+            check_unused(dropped, me, volume, predecessor.volume(&volume.name).await?)?;
         }
-        let mut clients = predecessor.volume(&volume.name).await?.clients;
-        clients.retain(|it| *it.through.as_ref().unwrap_or(&attached.node) == me.name);
-        for Dropped { description, is_local } in dropped {
-            if clients.iter().any(|it| (it.machine == local) == is_local) {
-                let volume = volume.name.clone();
-                return Err(TakeoverError::Listener { listener: description, volume });
-            }
+    }
+    Ok(())
+}
+
+/// Only the `detailed` status of `volume` has its clients.
+fn check_unused(
+    dropped: Vec<Dropped>,
+    me: &NodeStatus,
+    volume: &VolumeStatus,
+    detailed: VolumeStatus,
+) -> Result<(), TakeoverError> {
+    let (mut clients, local) = (detailed.clients, ClientHost::Local.to_string());
+    let engine = volume.attached.as_ref().map(|it| &it.node);
+    clients.retain(|it| it.through.as_ref().or(engine) == Some(&me.name));
+    for Dropped { description, is_local } in dropped {
+        if clients.iter().any(|it| (it.machine == local) == is_local) {
+            let volume = volume.name.clone();
+            return Err(TakeoverError::Listener { listener: description, volume });
         }
     }
     Ok(())
@@ -55,6 +61,10 @@ fn dropped(
     me: &NodeStatus,
     volume: &VolumeStatus,
 ) -> Vec<Dropped> {
+    let is_served_here = |it: &Attachment| it.node == me.name || volume.relays.contains(&me.name);
+    if !volume.attached.as_ref().is_some_and(is_served_here) {
+        return Vec::new();
+    }
     let (iscsi, nvme) = (&config.iscsi, &config.nvme);
     let mut all = Vec::new();
     // Local NBD clients are taken to use the Unix socket, which the other protocols lack.

@@ -3,8 +3,7 @@
 
 use super::Daemon;
 use holdfast_api::{
-    AccessControl, AuditEvent, Caller, GuardFuture, RequestOrigin, ServerConfig, ServiceFuture,
-    types::*,
+    AccessControl, AuditEvent, Caller, GuardFuture, RequestOrigin, ServerConfig, types::*,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -21,10 +20,9 @@ macro_rules! forward {
         pub(crate) enum Call {$($($name($($Arg,)* $($Body)?),)*)*}
 
         $(impl holdfast_api::$Api for Daemon {$(
-            fn $name(&self, $($arg: $Arg,)* $($body: $Body)?) -> ServiceFuture<'_, $Reply> {
+            async fn $name(&self, $($arg: $Arg,)* $($body: $Body)?) -> ApiResult<$Reply> {
                 $(assert_eq!(parse::<$Body>(json!($body)), $body);)?
-                let answer = self.answer(Call::$name($($arg,)* $($body)?));
-                Box::pin(async { answer.await.map(parse) })
+                self.answer(Call::$name($($arg,)* $($body)?)).await.map(parse)
             }
         )*})*
     };

@@ -3,10 +3,10 @@
 use super::{
     lists::{self, blocking},
     plan::{self, Addition, Host, Standing, Takeover},
-    remove::ask_owner,
+    remove::{ask_owner, shard_gone},
 };
 use crate::context::NodeContext;
-use holdfast_api::types::{AddDisk, ErrorBody, ErrorCode};
+use holdfast_api::types::{AddDisk, ApiResult, ErrorBody, ErrorCode};
 use holdfast_cluster::{
     Cluster, PROPOSE_MAX, SummedStatus,
     api::errors,
@@ -20,7 +20,7 @@ use holdfast_replica::DiskStoreError;
 use holdfast_types::{DriveId, NodeId};
 use holdfast_volumes::registration::disk_claim;
 use std::{path::Path, time::Duration};
-use tokio::time::timeout;
+use tokio::{task::spawn_blocking, time::timeout};
 
 /// Longest wait for an added disk to be in the catalogue.
 const REGISTER_MAX: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ const REGISTER_MAX: Duration = Duration::from_secs(10);
 const ADD_MAX: Duration = Duration::from_secs(60);
 
 /// Adds a disk to this node or to the node that the request names.
-pub(crate) async fn add(context: &NodeContext, add: AddDisk) -> Result<DriveId, ErrorBody> {
+pub(crate) async fn add(context: &NodeContext, add: AddDisk) -> ApiResult<DriveId> {
     match errors::node(&context.cluster, add.node.as_deref())? {
         node if node == context.cluster.me.id => add_here(context, add, false).await,
         node => forward(&context.cluster, node, add).await,
@@ -36,14 +36,11 @@ pub(crate) async fn add(context: &NodeContext, add: AddDisk) -> Result<DriveId, 
 }
 
 /// Adds a disk to this node at the request of another node.
-pub(crate) async fn add_for_peer(
-    context: &NodeContext,
-    add: AddDisk,
-) -> Result<DriveId, ErrorBody> {
+pub(crate) async fn add_for_peer(context: &NodeContext, add: AddDisk) -> ApiResult<DriveId> {
     add_here(context, add, !context.security.gate.is_secure()).await
 }
 
-async fn forward(cluster: &Cluster, node: NodeId, add: AddDisk) -> Result<DriveId, ErrorBody> {
+async fn forward(cluster: &Cluster, node: NodeId, add: AddDisk) -> ApiResult<DriveId> {
     errors::require_level(cluster, FeatureLevel::V6).await?;
     errors::catch_up(cluster).await?;
     let AddDisk { node: name, path, capacity_bytes, overwrite, take_over } = add;
@@ -64,17 +61,11 @@ async fn forward(cluster: &Cluster, node: NodeId, add: AddDisk) -> Result<DriveI
     Err(ErrorBody::new(ErrorCode::Timeout, message, "check `holdfast disk list` later"))
 }
 
-async fn add_here(
-    context: &NodeContext,
-    add: AddDisk,
-    is_anonymous: bool,
-) -> Result<DriveId, ErrorBody> {
+async fn add_here(context: &NodeContext, add: AddDisk, is_anonymous: bool) -> ApiResult<DriveId> {
     let cluster = &context.cluster;
     let is_tie_breaker = context.placement.is_tie_breaker;
-    let addition = plan::addition(
-        add,
-        Host { is_compute: cluster.meta.is_compute(), is_tie_breaker, is_anonymous },
-    )?;
+    let host = Host { is_compute: cluster.meta.is_compute(), is_tie_breaker, is_anonymous };
+    let addition = plan::addition(add, host)?;
     lists::require_writable(context).await?;
     if addition.take_over {
         errors::require_level(cluster, FeatureLevel::V2).await?;
@@ -106,7 +97,7 @@ async fn keep_open_disk(
     context: &NodeContext,
     drive: DriveId,
     addition: Addition,
-) -> Result<(), ErrorBody> {
+) -> ApiResult<()> {
     take_over(context, drive, &addition).await?;
     let (added, config) = (context.added_disks.clone(), addition.config);
     let recorded = blocking(move || added.add(&config).map_err(|it| cannot_record(config, it)));
@@ -120,7 +111,7 @@ async fn keep_open_disk(
 }
 
 /// Formats a disk if necessary, records it for the next start, and gives it to the shards.
-async fn open(context: &NodeContext, addition: &Addition) -> Result<DriveId, ErrorBody> {
+async fn open(context: &NodeContext, addition: &Addition) -> ApiResult<DriveId> {
     let (config, path) = (addition.config.clone(), addition.config.path.clone());
     let format = StoreConfig { overwrite: addition.overwrite.clone(), ..context.store.clone() };
     let (added, level) = (context.added_disks.clone(), context.cluster.meta.feature_level());
@@ -149,30 +140,21 @@ async fn open(context: &NodeContext, addition: &Addition) -> Result<DriveId, Err
     })?;
     tracing::info!(disk = %drive, "disk added");
     let known = context.known_disks.clone();
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || known.record([(path, drive)])).await
-    {
+    if let Ok(Err(error)) = spawn_blocking(move || known.record([(path, drive)])).await {
         tracing::warn!(disk = %drive, %error, "cannot record the disk's path");
     }
     Ok(drive)
 }
 
-async fn take_over(
-    context: &NodeContext,
-    drive: DriveId,
-    addition: &Addition,
-) -> Result<(), ErrorBody> {
+async fn take_over(context: &NodeContext, drive: DriveId, addition: &Addition) -> ApiResult<()> {
     let cluster = &context.cluster;
     if addition.take_over {
         errors::catch_up(cluster).await?;
     }
     let capacity_bytes = context.disks.capacity_and_open_time(drive).map_or(0, |(bytes, _)| bytes);
     let (catalogue, path) = (cluster.catalogue(), addition.config.path.display().to_string());
-    let here = DiskSpec {
-        id: drive.first_part(),
-        node: cluster.me.id,
-        path: path.clone(),
-        capacity_bytes,
-    };
+    let (id, node) = (drive.first_part(), cluster.me.id);
+    let here = DiskSpec { id, node, path: path.clone(), capacity_bytes };
     let standing = standing(cluster, &catalogue, drive).await?;
     let refused = |error| match error {
         // The cause already includes the remedy.
@@ -195,21 +177,17 @@ async fn take_over(
     Ok(())
 }
 
-async fn standing(
-    cluster: &Cluster,
-    catalogue: &Catalogue,
-    drive: DriveId,
-) -> Result<Standing, ErrorBody> {
+async fn standing(cluster: &Cluster, catalogue: &Catalogue, drive: DriveId) -> ApiResult<Standing> {
     if let Some(known) = catalogue.drive(drive) {
         return Ok(Standing::Listed(known.node, ask_owner(cluster, known).await));
     }
-    let status = cluster.shard.status().await.map_err(super::remove::shard_gone)?;
+    let status = cluster.shard.status().await.map_err(shard_gone)?;
     let open = SummedStatus::of(status).disks.into_iter().find(|it| it.disk == drive);
     Ok(Standing::Unlisted(open.map(|it| disk_claim(cluster, catalogue, &it))))
 }
 
 /// Waits for the reconciler, which registers a new disk or rejects it within a second.
-async fn await_registration(context: &NodeContext, drive: DriveId) -> Result<(), ErrorBody> {
+async fn await_registration(context: &NodeContext, drive: DriveId) -> ApiResult<()> {
     let mut catalogues = context.cluster.meta.catalogue();
     let registered = catalogues.wait_for(|catalogue| is_registered(context, catalogue, drive));
     if timeout(REGISTER_MAX, registered).await.is_ok() {

@@ -103,8 +103,10 @@ pub(super) fn takeover(
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Removal {
-    /// This node takes the disk out of the catalogue, and closes it if it is its own.
+    /// This node takes its own disk out of the catalogue, and closes it.
     Here,
+    /// No node is known to have the disk open, so only the catalogue changes.
+    Unregister,
     /// A node that has the disk open must remove it itself, or it would register it again at once.
     ByOwner,
 }
@@ -121,7 +123,8 @@ pub(super) fn removal(
     }
     match owner {
         Owner::HasItOpen => Ok(Removal::ByOwner),
-        Owner::ThisNode | Owner::LacksIt | Owner::Silent => Ok(Removal::Here),
+        Owner::ThisNode => Ok(Removal::Here),
+        Owner::LacksIt | Owner::Silent => Ok(Removal::Unregister),
     }
 }
 
@@ -224,9 +227,9 @@ mod tests {
         for (owner, draining, expected) in [
             (Owner::ThisNode, true, Ok(Removal::Here)),
             (Owner::HasItOpen, true, Ok(Removal::ByOwner)),
-            (Owner::LacksIt, true, Ok(Removal::Here)),
-            (Owner::Silent, false, Ok(Removal::Here)),
-            (Owner::Silent, true, Ok(Removal::Here)),
+            (Owner::LacksIt, true, Ok(Removal::Unregister)),
+            (Owner::Silent, false, Ok(Removal::Unregister)),
+            (Owner::Silent, true, Ok(Removal::Unregister)),
         ] {
             let drive = Drive { id, node: node(2), draining, ..Drive::default() };
             assert_eq!(removal(&catalogue, &drive, owner), expected, "{owner:?}");

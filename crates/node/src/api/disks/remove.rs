@@ -4,8 +4,8 @@ use super::{
     lists,
     plan::{self, Owner, Removal},
 };
-use crate::context::NodeContext;
-use holdfast_api::types::{ErrorBody, ErrorCode};
+use crate::{api::propose, context::NodeContext};
+use holdfast_api::types::{ApiResult, ErrorBody, ErrorCode};
 use holdfast_cluster::{
     Cluster, PROPOSE_MAX, api::errors, hung::hung_drives, name_of, peer::PeerQuery,
 };
@@ -17,22 +17,20 @@ use std::time::Duration;
 /// Longest wait for another node to remove its disk: one proposal and a checkpoint.
 const REMOVE_MAX: Duration = Duration::from_secs(20);
 
-pub(crate) async fn remove(context: &NodeContext, text: &str) -> Result<(), ErrorBody> {
+pub(crate) async fn remove(context: &NodeContext, text: &str) -> ApiResult<()> {
     let cluster = &context.cluster;
     errors::catch_up(cluster).await?;
     let drive = errors::disk(cluster, text)?;
     let owner = ask_owner(cluster, &drive).await;
     match plan::removal(&cluster.catalogue(), &drive, owner)? {
         Removal::Here => remove_here(context, &drive).await,
+        Removal::Unregister => unregister(cluster, &drive).await,
         Removal::ByOwner => forward(cluster, &drive, text).await,
     }
 }
 
 /// Removes a disk of this node at the request of another node.
-pub(crate) async fn remove_for_peer(
-    context: &NodeContext,
-    drive: DriveId,
-) -> Result<(), ErrorBody> {
+pub(crate) async fn remove_for_peer(context: &NodeContext, drive: DriveId) -> ApiResult<()> {
     let catalogue = context.cluster.catalogue();
     let own = catalogue.drive(drive).filter(|it| it.node == context.cluster.me.id);
     remove_here(context, own.ok_or_else(|| errors::no_disk(&drive.to_string()))?).await
@@ -49,7 +47,7 @@ pub(super) async fn ask_owner(cluster: &Cluster, drive: &Drive) -> Owner {
     }
 }
 
-async fn forward(cluster: &Cluster, drive: &Drive, text: &str) -> Result<(), ErrorBody> {
+async fn forward(cluster: &Cluster, drive: &Drive, text: &str) -> ApiResult<()> {
     let asked =
         cluster.query(drive.node, PeerQuery::RemoveDisk { drive: drive.id }, REMOVE_MAX).await;
     asked.map_err(|cause| {
@@ -63,10 +61,7 @@ async fn forward(cluster: &Cluster, drive: &Drive, text: &str) -> Result<(), Err
     Ok(())
 }
 
-async fn remove_here(context: &NodeContext, drive: &Drive) -> Result<(), ErrorBody> {
-    if drive.node != context.cluster.me.id {
-        return unregister(&context.cluster, drive).await;
-    }
+async fn remove_here(context: &NodeContext, drive: &Drive) -> ApiResult<()> {
     if context.added_disks.disks().iter().any(|it| it.path.as_os_str() == &*drive.path) {
         lists::require_writable(context).await?;
     }
@@ -83,7 +78,7 @@ async fn remove_here(context: &NodeContext, drive: &Drive) -> Result<(), ErrorBo
 }
 
 /// The catalogue changes first, so that the disk stays in use if the proposal fails.
-async fn unregister_and_close(context: &NodeContext, drive: &Drive) -> Result<(), ErrorBody> {
+async fn unregister_and_close(context: &NodeContext, drive: &Drive) -> ApiResult<()> {
     let cluster = &context.cluster;
     let mut parts = cluster.shard.status().await.map_err(shard_gone)?.disks;
     parts.retain(|it| it.disk.drive() == drive.id);
@@ -98,9 +93,8 @@ async fn unregister_and_close(context: &NodeContext, drive: &Drive) -> Result<()
     Ok(())
 }
 
-async fn unregister(cluster: &Cluster, drive: &Drive) -> Result<(), ErrorBody> {
-    let removed = cluster.propose(Command::RemoveDisk { drive: drive.id }).await;
-    removed.map(drop).map_err(|error| errors::refused(cluster, error))
+async fn unregister(cluster: &Cluster, drive: &Drive) -> ApiResult<()> {
+    propose(cluster, Command::RemoveDisk { drive: drive.id }).await
 }
 
 pub(super) fn shard_gone(error: ShardGone) -> ErrorBody {

@@ -1,8 +1,7 @@
 //! Decides how a node leaves the cluster, or yields its name. This module performs no I/O.
 
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
-use holdfast_cluster::api::errors;
-use holdfast_cluster::restricted_processes::DOWN_AFTER_MS;
+use holdfast_cluster::{api::errors, restricted_processes::DOWN_AFTER_MS};
 use holdfast_meta::{Catalogue, Command};
 use holdfast_trust::Right;
 use holdfast_types::NodeId;
