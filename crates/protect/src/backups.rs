@@ -25,28 +25,27 @@ mod rollback;
 pub mod settings;
 mod stamp;
 pub(crate) mod start;
-pub(crate) mod targets;
+mod targets;
 mod turns;
 mod upload;
 pub mod witness;
 
-pub(crate) use settings::stored_settings;
-pub(crate) use stamp::Stamp;
-
 use cancellations::Cancellations;
-use holdfast_backup::{Batch, Error, Owner, ShippingBudget};
+use holdfast_backup::{Batch, Error, Owner, Repository, Root, ShippingBudget};
 use holdfast_cluster::{
     Cluster,
     peer::{BackupQuery, TransferReport},
     security::Security,
 };
 use holdfast_local::memory::MemoryBudget;
-use holdfast_meta::{BackupChange, Command, ProposeError, Volume};
+use holdfast_meta::{BackupChange, Catalogue, Command, ProposeError, TargetName, Volume};
 use holdfast_types::{Epoch, VolumeId};
 use parking_lot::Mutex;
 use registry::Registry;
 use restore_gate::GateLink;
-use std::{sync::Arc, time::Duration};
+use settings::stored_settings;
+use stamp::Stamp;
+use std::{fmt::Display, sync::Arc, time::Duration};
 use targets::Targets;
 use tokio::{
     sync::{Semaphore, mpsc, watch},
@@ -65,11 +64,10 @@ const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// The node's transfers. Cloned handles share the same state.
 #[derive(Clone)]
 pub struct Backups {
-    pub(crate) cluster: Cluster,
-    pub(crate) security: Arc<Security>,
-    pub(crate) targets: Targets,
+    cluster: Cluster,
+    targets: Targets,
     pub registry: Registry,
-    pub(crate) cancellations: Cancellations,
+    cancellations: Cancellations,
     uploads: Arc<Turns>,
     downloads: Arc<Turns>,
     drills: Arc<Semaphore>,
@@ -102,8 +100,7 @@ impl Backups {
         let memory = MemoryBudget::of_this_process();
         let shipping_bytes = memory.shipping_bytes().min(SHIPPING_BYTES.0);
         Self {
-            targets: Targets::new(cluster.clone(), security.clone()),
-            security,
+            targets: Targets::new(cluster.clone(), security),
             cluster,
             registry: Registry::default(),
             cancellations: Cancellations::default(),
@@ -118,12 +115,7 @@ impl Backups {
     /// Prepares the transfers of an engine that has just started, before it gets any request. `volume`
     /// is the catalogue's record after the epoch's grant.
     pub async fn prepare(&self, volume: &Volume, has_data: bool) -> EngineTransfers {
-        let engine = Engine {
-            backups: self.clone(),
-            volume: volume.id,
-            epoch: volume.epoch,
-            in_background: false,
-        };
+        let engine = Engine::new(self, volume);
         let feed = match protect::wanted(volume) {
             Some(_) => Some(protect::open_feed(&engine, true).await),
             None => None,
@@ -161,11 +153,31 @@ impl Backups {
     }
 
     /// This cluster's `volume` as the owner of a repository.
-    pub(crate) fn owner(&self, volume: VolumeId) -> Owner {
+    fn owner(&self, volume: VolumeId) -> Owner {
         Owner { cluster: self.cluster.meta.cluster().unwrap_or_default(), volume }
     }
 
-    pub(crate) async fn propose(&self, change: BackupChange) -> Result<(), ProposeError> {
+    /// The owner of `root`, if that is a volume of this cluster.
+    fn own_volume(&self, root: &Root) -> Option<VolumeId> {
+        root.owner.filter(|it| *it == self.owner(it.volume)).map(|it| it.volume)
+    }
+
+    /// Opens the stored volume that `volume` writes to in `target`.
+    async fn repository(&self, volume: &Volume, target: &TargetName) -> Result<Repository, Error> {
+        Ok(self.targets.open(target).await?.repository(volume.repository(target)))
+    }
+
+    /// Records an event about a volume.
+    fn note(&self, volume: impl Display, what: impl Display) {
+        self.cluster.events.record(format!("volume {volume}: {what}"));
+    }
+
+    /// Asks for a new base backup of a protected volume, as a best effort.
+    async fn request_base(&self, &Volume { id: volume, epoch, .. }: &Volume) {
+        let _ = self.propose(BackupChange::SetNeedsBase { volume, epoch, needs_base: true }).await;
+    }
+
+    async fn propose(&self, change: BackupChange) -> Result<(), ProposeError> {
         self.cluster.propose(Command::Backup(change)).await.map(drop)
     }
 
@@ -179,7 +191,7 @@ impl Backups {
 impl EngineTransfers {
     /// The link for the gate that clients must pass, while the volume is being restored.
     pub fn gate(&self) -> Option<GateLink> {
-        self.restore.as_ref().map(inflow::Demands::link)
+        self.restore.as_ref().map(|it| it.link.clone())
     }
 
     /// Runs the transfers, and returns only if the engine has to be replaced. `touched` signals a
@@ -206,8 +218,16 @@ impl EngineTransfers {
 }
 
 impl Engine {
+    fn new(backups: &Backups, &Volume { id: volume, epoch, .. }: &Volume) -> Self {
+        Self { backups: backups.clone(), volume, epoch, in_background: false }
+    }
+
+    fn catalogue(&self) -> Arc<Catalogue> {
+        self.backups.cluster.catalogue()
+    }
+
     fn find<T>(&self, found: impl FnOnce(&Volume) -> Option<T>) -> Option<T> {
-        self.backups.cluster.catalogue().volume(self.volume).and_then(found)
+        self.catalogue().volume(self.volume).and_then(found)
     }
 
     /// Waits until `found` returns something for the volume's record.
@@ -232,9 +252,16 @@ impl Engine {
     }
 
     /// Records an event about the volume.
-    fn note(&self, what: impl std::fmt::Display) {
-        if let Some(volume) = self.backups.cluster.volume(self.volume) {
-            self.backups.cluster.events.record(format!("volume {}: {what}", volume.name));
+    fn note(&self, what: impl Display) {
+        if let Some(volume) = self.catalogue().volume(self.volume) {
+            self.backups.note(&volume.name, what);
         }
     }
+}
+
+/// Runs `work` in a task of its own, which completes even if the caller stops waiting.
+async fn uninterrupted<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> Result<T, Error> {
+    tokio::spawn(work).await.map_err(|error| Error::Volume(error.to_string()))
 }

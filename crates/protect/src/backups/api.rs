@@ -19,40 +19,34 @@ use super::Backups;
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_backup::{Error, Target};
 use holdfast_cluster::{Cluster, api::errors};
-use holdfast_meta::{BackupChange, BackupRejection, Rejected, TargetName};
+use holdfast_meta::{BackupChange, BackupRejection, BackupTarget, Rejected, TargetName};
 
 /// An open backup target from the current catalogue.
 pub struct Opened<'a> {
-    context: &'a Backups,
+    backups: &'a Backups,
+    cluster: &'a Cluster,
     pub name: TargetName,
     target: Target,
 }
 
-pub async fn open<'a>(context: &'a Backups, name: &str) -> Result<Opened<'a>, ErrorBody> {
-    let name = errors::parse(name)?;
-    errors::catch_up(&context.cluster).await?;
-    context
-        .cluster
-        .catalogue()
-        .backup_target(&name)
-        .map_err(|no| rejected(&context.cluster, no))?;
-    let target = context.targets.open(&name).await.map_err(failed)?;
-    Ok(Opened { context, name, target })
+pub async fn open<'a>(backups: &'a Backups, name: &str) -> Result<Opened<'a>, ErrorBody> {
+    let (cluster, name) = (&backups.cluster, errors::parse(name)?);
+    errors::catch_up(cluster).await?;
+    cluster.catalogue().backup_target(&name).map_err(|no| rejected(cluster, no))?;
+    let target = backups.targets.open(&name).await.map_err(failed)?;
+    Ok(Opened { backups, cluster, name, target })
 }
 
 impl Opened<'_> {
     /// The target's record, unless the target is read-only.
-    pub fn writable(&self) -> Result<holdfast_meta::BackupTarget, ErrorBody> {
-        let catalogue = self.context.cluster.catalogue();
-        catalogue
-            .writable_target(&self.name)
-            .cloned()
-            .map_err(|no| rejected(&self.context.cluster, no))
+    pub fn writable(&self) -> Result<BackupTarget, ErrorBody> {
+        let catalogue = self.cluster.catalogue();
+        catalogue.writable_target(&self.name).cloned().map_err(|no| rejected(self.cluster, no))
     }
 }
 
-pub async fn propose(context: &Backups, change: BackupChange) -> Result<(), ErrorBody> {
-    context.propose(change).await.map_err(|error| errors::refused(&context.cluster, error))
+pub async fn propose(backups: &Backups, change: BackupChange) -> Result<(), ErrorBody> {
+    backups.propose(change).await.map_err(|error| errors::refused(&backups.cluster, error))
 }
 
 fn rejected(cluster: &Cluster, rejection: BackupRejection) -> ErrorBody {
@@ -74,4 +68,8 @@ pub fn failed(error: Error) -> ErrorBody {
 
 fn invalid(message: impl Into<String>) -> ErrorBody {
     ErrorBody::new(ErrorCode::Invalid, message, "")
+}
+
+fn conflict(message: impl Into<String>, remedy: impl Into<String>) -> ErrorBody {
+    ErrorBody::new(ErrorCode::Conflict, message, remedy)
 }

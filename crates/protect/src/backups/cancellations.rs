@@ -10,16 +10,16 @@ const KEPT_MAX: usize = 64;
 
 /// Each backup's target, and its `VOLUME@NAME` as the request gave it.
 #[derive(Clone, Default)]
-pub(crate) struct Cancellations(Arc<Mutex<VecDeque<(TargetName, String)>>>);
+pub(super) struct Cancellations(Arc<Mutex<VecDeque<(TargetName, String)>>>);
 
 impl Cancellations {
-    pub(crate) fn note(&self, target: &TargetName, backup: &str) {
+    pub(super) fn note(&self, target: &TargetName, backup: &str) {
         let mut all = self.0.lock();
         all.push_front((target.clone(), backup.to_owned()));
         all.truncate(KEPT_MAX);
     }
 
-    pub(crate) fn includes(&self, target: &TargetName, backup: &str) -> bool {
+    pub(super) fn includes(&self, target: &TargetName, backup: &str) -> bool {
         self.0.lock().iter().any(|it| it.0 == *target && it.1 == backup)
     }
 }

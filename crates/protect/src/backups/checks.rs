@@ -13,7 +13,7 @@ use holdfast_local::clock::now_ms;
 use holdfast_meta::{BackupChange, BackupCheck, Catalogue, FeatureLevel, TargetName, Volume};
 use holdfast_types::VolumeId;
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::{Duration, Instant},
 };
 
@@ -61,11 +61,9 @@ impl Controller for SuspectChecks {
             writer_of(&catalogue, target, *id)
                 .is_some_and(|it| !catalogue.backup_jobs(it.id, target).is_empty())
         };
-        let wanted: Vec<_> = observations
-            .wanted
-            .lock()
-            .extract_if(.., |key, suspects| !suspects.is_empty() || !is_uploading(key))
-            .collect();
+        let is_due =
+            |key: &Key, suspects: &mut BTreeSet<_>| !suspects.is_empty() || !is_uploading(key);
+        let wanted: Vec<_> = observations.wanted.lock().extract_if(.., is_due).collect();
         for ((target, id), suspects) in wanted {
             self.backups.check_or_log(&target, id, Check { suspects, ..Check::default() }).await;
         }
@@ -152,10 +150,8 @@ impl Backups {
         // may be blocked until that is committed.
         let opened = if wanted.accept_loss { opened.with_reserve() } else { opened };
         let repository = opened.repository(id);
-        let wanted = Check {
-            read_only: self.cluster.catalogue().writable_target(target).is_err(),
-            ..wanted
-        };
+        let read_only = self.cluster.catalogue().writable_target(target).is_err();
+        let wanted = Check { read_only, ..wanted };
         let checked = Box::pin(check(&repository, &wanted)).await?;
         let (catalogue, events) = (self.cluster.catalogue(), &self.cluster.events);
         let Some(volume) = writer_of(&catalogue, target, id) else {
@@ -166,11 +162,10 @@ impl Backups {
         };
         let Verdict { event, needs_base, report } =
             judge((volume, self.owner(volume.id)), target, &wanted, &checked, now_ms());
-        event.into_iter().for_each(|it| events.record(it));
+        event.into_iter().for_each(|it| self.note(&volume.name, it));
         if needs_base {
-            let (volume, epoch) = (volume.id, volume.epoch);
             // If this fails, the shipper finds the damage when it next reads the root.
-            let _ = self.propose(BackupChange::SetNeedsBase { volume, epoch, needs_base }).await;
+            self.request_base(volume).await;
         }
         self.note_check(volume.id, target, report).await;
         self.record_listing(target, id).await;
@@ -230,8 +225,7 @@ fn judge(
     let is_new = damage.as_ref() != volume.backup_damage(target);
     let state =
         damage.as_ref().map_or("no longer damaged".to_owned(), |it| format!("damaged: {it}"));
-    let event =
-        is_new.then(|| format!("volume {}: its backups in {target} are {state}", volume.name));
+    let event = is_new.then(|| format!("its backups in {target} are {state}"));
     let needs_base = protect::wanted(volume) == Some(target)
         && timeline.root.check_owner(owner).is_ok()
         && (is_new || wanted.accept_loss || !timeline.is_last_run_restorable());

@@ -1,6 +1,8 @@
 //! Collects the garbage of targets: on request, and daily on the metadata leader.
 
-use super::{Backups, checks::sample_of_day, stored_settings, witness::writer_of};
+use super::{
+    Backups, checks::sample_of_day, locks, retention, stored_settings, witness::writer_of,
+};
 use holdfast_api::types::GarbageCollected;
 use holdfast_backup::{Check, Collection, Error, Repository, Result, Root, collect};
 use holdfast_cluster::runner::{Controller, Next, Schedule};
@@ -36,18 +38,17 @@ impl Controller for Collector {
             return Next::Idle;
         }
         self.last = Some(Instant::now());
-        let targets: Vec<_> = {
-            let catalogue = self.backups.cluster.catalogue();
-            let writable = catalogue.backup_targets().filter(|(_, target)| !target.read_only);
-            writable.map(|(name, target)| (name.clone(), target.grace_s)).collect()
-        };
+        let catalogue = self.backups.cluster.catalogue();
+        let writable = catalogue.backup_targets().filter(|(_, target)| !target.read_only);
+        let targets = Vec::from_iter(writable.map(|(name, it)| (name.clone(), it.grace_s)));
+        drop(catalogue);
         for (name, grace_s) in targets {
             let collected = collect_target(&self.backups, &name, grace_s, false).await;
             let problems = collected.map_or_else(|error| vec![error.to_string()], |it| it.problems);
             if let Some(first) = problems.first() {
-                self.backups.cluster.events.record(format!(
-                    "backup target {name}: garbage collection is incomplete: {first}"
-                ));
+                let event =
+                    format!("backup target {name}: garbage collection is incomplete: {first}");
+                self.backups.cluster.events.record(event);
             }
         }
         Next::Idle
@@ -61,8 +62,7 @@ pub async fn collect_target(
     grace_s: u64,
     all: bool,
 ) -> Result<GarbageCollected> {
-    let target = backups.targets.open(name).await?;
-    target.check().await?;
+    let target = backups.targets.open_checked(name).await?;
     let (mut total, mut unconfirmed_ms) = (GarbageCollected::default(), 0);
     for id in backups.repositories(name).await? {
         let repository = target.with_reserve().repository(id);
@@ -81,7 +81,7 @@ pub async fn collect_target(
         }
         if all {
             backups.check_or_log(name, id, Check::default()).await;
-        } else if is_of_deleted_volume(backups, name, &repository).await {
+        } else if is_orphan(backups, name, &repository).await {
             let daily = Check { reading: sample_of_day(now_ms()), ..Check::default() };
             backups.check_or_log(name, id, daily).await;
         }
@@ -95,21 +95,17 @@ pub async fn collect_target(
         ));
     }
     target.refill_reserve().await;
-    total.problems.extend(super::locks::extend(backups, &target).await);
+    let failed = |error| vec![format!("cannot extend object locks: {error}")];
+    total.problems.extend(locks::extend(backups, &target).await.unwrap_or_else(failed));
     Ok(total)
 }
 
 /// Whether this stored volume belongs to a deleted volume of this cluster. The daily checks miss
 /// such stored volumes, because they iterate over the catalogue.
-async fn is_of_deleted_volume(
-    backups: &Backups,
-    name: &TargetName,
-    repository: &Repository,
-) -> bool {
+async fn is_orphan(backups: &Backups, name: &TargetName, repository: &Repository) -> bool {
+    let is_ours = |root: &Root| !root.is_empty() && backups.own_volume(root).is_some();
     writer_of(&backups.cluster.catalogue(), name, repository.id()).is_none()
-        && repository.root().await.is_ok_and(|root| {
-            !root.is_empty() && root.owner.is_some_and(|it| it == backups.owner(it.volume))
-        })
+        && repository.root().await.is_ok_and(|root| is_ours(&root))
 }
 
 /// Whether the target records a protection that another copy of this cluster may continue.
@@ -132,16 +128,16 @@ async fn collection(
     all: bool,
 ) -> Result<Option<Collection>> {
     let root = repository.root().await?;
-    let is_ours = root.owner.is_some_and(|it| it == backups.owner(it.volume));
-    let protected =
-        match plan(&backups.cluster.catalogue(), (name, repository.id()), &root, is_ours, all)? {
-            Plan::Skip => return Ok(None),
-            Plan::KeepLog => true,
-            Plan::ExpireLogUnlessProtected(volume) => {
-                super::retention::may_be_protected(backups, repository, volume).await?
-                    || is_protected_by_a_copy(backups, repository, volume).await?
-            }
-        };
+    let is_ours = backups.own_volume(&root).is_some();
+    let plan = plan(&backups.cluster.catalogue(), (name, repository.id()), &root, is_ours, all)?;
+    let protected = match plan {
+        Plan::Skip => return Ok(None),
+        Plan::KeepLog => true,
+        Plan::ExpireLogUnlessProtected(volume) => {
+            retention::may_be_protected(backups, repository, volume).await?
+                || is_protected_by_a_copy(backups, repository, volume).await?
+        }
+    };
     let force = all && root.owner.is_some();
     Ok(Some(Collection { grace_ms: grace_s.saturating_mul(1000), protected, force }))
 }
@@ -165,10 +161,9 @@ fn plan(
     let reads =
         |volume: &&Volume| volume.unfinished_restore().is_some_and(|it| it.repository == id);
     if let Some(volume) = catalogue.volumes_with_backups().chain(catalogue.trash()).find(reads) {
-        return Err(Error::Volume(format!(
-            "it is skipped while volume {} is restored from it",
-            volume.described_name()
-        )));
+        let name = volume.described_name();
+        let why = format!("it is skipped while volume {name} is restored from it");
+        return Err(Error::Volume(why));
     }
     let protection = catalogue.volume(owner.volume).and_then(|it| it.backups.protection.as_ref());
     Ok(match is_ours {

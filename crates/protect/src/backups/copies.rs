@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use holdfast_backup::{Blocks, Error, Result, VolumeImage};
 use holdfast_cluster::{
-    peer::{PeerQuery, PeerResponse, StateRequest, Topic, ViewRead},
+    REPORT_MAX,
+    peer::{PeerQuery, PeerResponse, QueryError, StateRequest, Topic, ViewRead},
     runner::Retry,
 };
 use holdfast_meta::{BackupChange, Snapshot, Volume};
@@ -32,32 +33,21 @@ impl Backups {
         id: SnapshotId,
     ) -> Result<VolumeImage> {
         let reader = ViewReader { backups: self.clone(), snapshot: id, opening: Mutex::default() };
-
         let host = Arc::new(NodeHost::new(self.cluster.clone()));
-        let (size_bytes, data_bytes) = (reader.size_bytes().await?, self.data_bytes(source).await);
-        Ok(VolumeImage {
-            blocks: Arc::new(reader),
-            size_bytes,
-            data_bytes: data_bytes.min(size_bytes),
-            host,
-        })
+        let size_bytes = reader.size_bytes().await?;
+        let data_bytes = self.data_bytes(source).await.min(size_bytes);
+        Ok(VolumeImage { blocks: Arc::new(reader), size_bytes, data_bytes, host })
     }
 
     /// Estimates a volume's data from a replica of its first stripe.
     async fn data_bytes(&self, volume: VolumeId) -> u64 {
         let sample = volume.first_stripe();
         let members = self.cluster.catalogue().stripe(sample).map(|it| it.set.members.clone());
+        let request = StateRequest { topics: [Topic::Spaces].into(), stripes: Some(vec![sample]) };
         for member in members.unwrap_or_default() {
-            let request =
-                StateRequest { topics: [Topic::Spaces].into(), stripes: Some(vec![sample]) };
-            if let Ok(state) =
-                self.cluster.state(member.node, &request, holdfast_cluster::REPORT_MAX).await
-                && let Some((_, bytes)) = state
-                    .spaces
-                    .iter()
-                    .flat_map(|it| &it.replicas)
-                    .find(|it| it.0 == member.replica)
-            {
+            let state = self.cluster.state(member.node, &request, REPORT_MAX).await;
+            let mut replicas = state.iter().flat_map(|it| &it.spaces).flat_map(|it| &it.replicas);
+            if let Some((_, bytes)) = replicas.find(|it| it.0 == member.replica) {
                 return bytes.saturating_mul(volume.stripe_count().into());
             }
         }
@@ -66,14 +56,9 @@ impl Backups {
 
     /// Answers [`PeerQuery::ReadView`]. Only a view that a clone is copying can be read.
     pub async fn read_view(&self, volume: VolumeId, read: ViewRead) -> Result<PeerResponse> {
-        let epoch = self
-            .cluster
-            .catalogue()
-            .volume(volume)
-            .filter(|it| it.jobs.is_copied)
-            .map(|it| it.epoch);
-        let epoch = epoch.ok_or_else(|| Error::Volume("its view is not open yet".to_owned()))?;
-        let engine = Engine { backups: self.clone(), volume, epoch, in_background: false };
+        let view = self.cluster.volume(volume).filter(|it| it.jobs.is_copied);
+        let engine = view.map(|it| Engine::new(self, &it));
+        let engine = engine.ok_or_else(|| Error::Volume("its view is not open yet".to_owned()))?;
         match read {
             ViewRead::Allocated(bytes) => engine.allocated(bytes).await.map(PeerResponse::Ranges),
             ViewRead::Data { offset, len } => {
@@ -115,9 +100,8 @@ impl ViewReader {
             let open = BackupChange::OpenForCopies(Box::new(view.map_err(unreadable)?));
             self.backups.propose(open).await.map_err(unreadable)?;
         }
-        find()
-            .and_then(|(view, node)| Some((view, node?)))
-            .ok_or_else(|| unreadable("no node serves it"))
+        let served = find().and_then(|(view, node)| Some((view, node?)));
+        served.ok_or_else(|| unreadable("no node serves it"))
     }
 
     async fn ask(&self, read: ViewRead) -> Result<PeerResponse> {
@@ -145,7 +129,7 @@ impl Blocks for ViewReader {
         Box::pin(async move {
             match self.ask(ViewRead::Data { offset, len }).await? {
                 PeerResponse::Data(data) if data.len() == len as usize => Ok(data),
-                _ => Err(unreadable(holdfast_cluster::peer::QueryError::Unexpected)),
+                _ => Err(unreadable(QueryError::Unexpected)),
             }
         })
     }
@@ -154,7 +138,7 @@ impl Blocks for ViewReader {
         Box::pin(async move {
             match self.ask(ViewRead::Allocated(range)).await? {
                 PeerResponse::Ranges(ranges) => Ok(ranges),
-                _ => Err(unreadable(holdfast_cluster::peer::QueryError::Unexpected)),
+                _ => Err(unreadable(QueryError::Unexpected)),
             }
         })
     }

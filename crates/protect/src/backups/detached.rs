@@ -4,9 +4,9 @@
 //! revert or a buffer overflow requires a new base backup.
 
 use super::Backups;
-use holdfast_backup::{Result, Timeline};
+use holdfast_backup::{Owner, Result, Timeline};
 use holdfast_cluster::runner::{Controller, Next, Schedule};
-use holdfast_meta::{BackupChange, Catalogue, TargetName, Volume};
+use holdfast_meta::{Catalogue, TargetName, Volume};
 use holdfast_types::{Epoch, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use std::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Whether the target can restore the state in which the volume's last engine stopped.
-pub(crate) fn is_shipped(volume: &Volume, timeline: &Timeline) -> bool {
+pub(super) fn is_shipped(volume: &Volume, timeline: &Timeline) -> bool {
     timeline.stopped().is_some_and(|(_, epoch)| epoch == volume.backups.stored_epoch(volume.epoch))
         && timeline.is_last_run_restorable()
 }
@@ -74,14 +74,16 @@ impl Controller for FinalStates {
 
 /// Returns whether the volume needs nothing. Otherwise, asks for an engine and a base.
 async fn check(backups: &Backups, volume: &Volume, target: &TargetName) -> Result<bool> {
-    let repository = backups.targets.open(target).await?.repository(volume.repository(target));
-    let timeline = repository.timeline().await?;
-    let is_superseded = timeline.root.check_owner(backups.owner(volume.id)).is_err();
-    if is_superseded || is_shipped(volume, &timeline) {
-        return Ok(true);
+    let timeline = backups.repository(volume, target).await?.timeline().await?;
+    let is_done = needs_nothing(volume, backups.owner(volume.id), &timeline);
+    if !is_done {
+        // If this fails, the next round checks again.
+        backups.request_base(volume).await;
     }
-    let (volume, epoch) = (volume.id, volume.epoch);
-    // If this fails, the next round checks again.
-    let _ = backups.propose(BackupChange::SetNeedsBase { volume, epoch, needs_base: true }).await;
-    Ok(false)
+    Ok(is_done)
+}
+
+/// Whether the target has the volume's final state, or another owner has superseded the volume.
+fn needs_nothing(volume: &Volume, owner: Owner, timeline: &Timeline) -> bool {
+    timeline.root.check_owner(owner).is_err() || is_shipped(volume, timeline)
 }

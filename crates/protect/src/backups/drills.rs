@@ -5,11 +5,13 @@
 
 use super::{Backups, Engine, RETRY_FIRST, RETRY_MAX};
 use crate::snapshots::members::snapshot_view_of;
-use holdfast_backup::{Backup, Blocks, Error, Repository, Result, Root, drill};
+use holdfast_backup::{Blocks, Error, Repository, Result, Root, drill};
 use holdfast_cluster::runner::{self, Controller, Jobs, Next, Retry, Schedule};
 use holdfast_local::clock::now_ms;
-use holdfast_meta::{BackupChange, Catalogue, DrillChange, DrillSuccess, TargetName, Volume};
-use holdfast_types::VolumeId;
+use holdfast_meta::{
+    BackupChange, Catalogue, DrillChange, DrillSuccess, Snapshot, TargetName, Volume,
+};
+use holdfast_types::{NodeId, VolumeId};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -72,16 +74,13 @@ fn startable(
         if is_local(&volume.id) || catalogue.drill_view(volume.id).is_some() {
             begun += 1;
         } else if !volume.is_unconfirmed() && !volume.snapshots_unchecked {
-            let requests = volume
-                .drills()
-                .filter_map(|(target, it)| Some((it.requested_ms?, volume.id, target.clone())));
-            waiting.extend(requests.min());
+            let requests = volume.drills().filter_map(|(to, it)| Some((it.requested_ms?, to)));
+            waiting.extend(requests.min().map(|(at_ms, to)| (at_ms, volume.id, to.clone())));
         }
     }
     // A request that is dated in the future must not wait for all later ones.
     let now_ms = now_ms();
-    waiting
-        .sort_by_key(|(requested_ms, volume, _)| (*requested_ms <= now_ms, *requested_ms, *volume));
+    waiting.sort_by_key(|&(at_ms, volume, _)| (at_ms <= now_ms, at_ms, volume));
     waiting.truncate(RUNNING_MAX.saturating_sub(begun));
     waiting
 }
@@ -154,12 +153,33 @@ impl Drill {
     /// Opens the repository with empty caches, so that everything is read from the store.
     async fn open(&self) -> Result<Repository> {
         let volume = self.backups.cluster.volume(self.volume).ok_or(Error::Superseded)?;
-        let target = self.backups.targets.open(&self.target).await?;
-        target.check().await.map(|()| target.repository(volume.repository(&self.target)))
+        let target = self.backups.targets.open_checked(&self.target).await?;
+        Ok(target.repository(volume.repository(&self.target)))
     }
 
-    /// The backup to restore.
-    fn choose<'a>(&self, catalogue: &Catalogue, root: &'a Root) -> Result<&'a Backup> {
+    async fn start(&self) -> Result<Option<DrillChange>> {
+        let root = self.open().await?.root().await?;
+        let catalogue = self.backups.cluster.catalogue();
+        let (backup, snapshot) = self.plan(&catalogue, &root)?;
+        if let Some((snapshot, volume)) = snapshot.zip(catalogue.volume(self.volume)) {
+            let near = catalogue.engine_node(volume).unwrap_or(self.backups.cluster.me.id);
+            return self.open_view(backup, (snapshot, volume), near).await.map(|()| None);
+        }
+        // A newer backup may just have replaced the snapshot.
+        let newest = self.open().await?.root().await?.newest_backup().map(|it| it.id);
+        if newest.is_some_and(|it| it != backup) {
+            Ok(None)
+        } else {
+            self.restore(backup, None).await
+        }
+    }
+
+    /// The id of the backup to restore, and the snapshot to compare it with.
+    fn plan<'a>(
+        &self,
+        catalogue: &'a Catalogue,
+        root: &Root,
+    ) -> Result<(u64, Option<&'a Snapshot>)> {
         let refusal = |why: &str| Error::NotRestorable(why.into());
         let backup = root.newest_backup().ok_or_else(|| {
             refusal("the target has no backup of the volume; run `holdfast backup create`")
@@ -172,41 +192,28 @@ impl Drill {
                  verify`, and make a new backup",
             ));
         }
-        Ok(backup)
+        let snapshot = catalogue.snapshot(backup.snapshot);
+        Ok((backup.id, snapshot.filter(|it| it.is_listed() && it.volume == self.volume)))
     }
 
-    async fn start(&self) -> Result<Option<DrillChange>> {
+    /// Hands the drill to the engine of a new view. A snapshot that is deleted meanwhile is no failure.
+    async fn open_view(
+        &self,
+        backup: u64,
+        (snapshot, volume): (&Snapshot, &Volume),
+        near: NodeId,
+    ) -> Result<()> {
         let cluster = &self.backups.cluster;
-        let root = self.open().await?.root().await?;
-        let catalogue = cluster.catalogue();
-        let backup = self.choose(&catalogue, &root)?;
-        let snapshot = catalogue
-            .snapshot(backup.snapshot)
-            .filter(|it| it.is_listed() && it.volume == self.volume);
-        let Some((snapshot, volume)) = snapshot.zip(catalogue.volume(self.volume)) else {
-            // A newer backup may just have replaced the snapshot.
-            if self.open().await?.root().await?.newest_backup().is_some_and(|it| it.id != backup.id)
-            {
-                return Ok(None);
-            }
-            return self.restore(backup.id, None).await;
-        };
-        let near = catalogue.engine_node(volume).unwrap_or(cluster.me.id);
         let begun = match snapshot_view_of(cluster, snapshot, volume, near).await {
             Ok(view) => {
-                let compare = self.command(DrillChange::Compare(Box::new(view), backup.id));
+                let compare = self.command(DrillChange::Compare(Box::new(view), backup));
                 self.backups.propose(compare).await.map_err(Into::into)
             }
             Err(error) => Err(error),
         };
-        match begun {
-            Err(cause)
-                if cluster.catalogue().snapshot(snapshot.id).is_some_and(|it| it.is_listed()) =>
-            {
-                Err(Error::Volume(format!("cannot read the backup's snapshot: {cause}")))
-            }
-            _ => Ok(None),
-        }
+        let is_listed = cluster.catalogue().snapshot(snapshot.id).is_some_and(|it| it.is_listed());
+        let failed = |cause| Error::Volume(format!("cannot read the backup's snapshot: {cause}"));
+        if is_listed { begun.map_err(failed) } else { Ok(()) }
     }
 
     async fn restore(&self, id: u64, snapshot: Option<&Engine>) -> Result<Option<DrillChange>> {
@@ -240,10 +247,7 @@ impl Drill {
                     format!("failed: {error}")
                 }
             };
-            cluster.events.record(format!(
-                "volume {}: its restore drill from {target} {outcome}",
-                volume.name
-            ));
+            self.backups.note(&volume.name, format!("its restore drill from {target} {outcome}"));
         }
         let mut retry = Retry::backoff(RETRY_FIRST, RETRY_MAX);
         while self.is_requested(&cluster.catalogue())

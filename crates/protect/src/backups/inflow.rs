@@ -2,13 +2,13 @@
 
 mod following;
 mod markers;
-mod plan;
+pub(super) mod plan;
 mod restore;
 mod standby;
 
 pub(super) use restore::Demands;
 
-use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer};
+use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, uninterrupted};
 use holdfast_backup::{Repository, Result};
 use holdfast_cluster::{peer::TransferRole, runner::Retry};
 use holdfast_meta::{BackupChange, Inflow, InflowStage, Volume};
@@ -59,7 +59,7 @@ pub(super) async fn follow(
             () = engine.wait_for(&mut touched, |it| it.is_retained().then_some(())) => {}
         }
     } else if let Some(demands) = demands {
-        demands.link().cursor.store(u64::MAX, SeqCst);
+        demands.link.cursor.store(u64::MAX, SeqCst);
     }
     // An inflow that begins later needs a new engine, because this one may be read-only.
     engine.wait_for(&mut touched, |it| it.inflow().map(drop)).await;
@@ -100,18 +100,15 @@ impl Task<'_> {
             && let Err(error) = &result
         {
             tracing::warn!(volume = %self.engine.volume, %error, "cannot copy from the backup target");
-            self.engine.note(format!(
-                "copying from {} failed, and is retried: {error}",
-                self.inflow.target
-            ));
+            let target = &self.inflow.target;
+            self.engine.note(format!("copying from {target} failed, and is retried: {error}"));
         }
         result.ok()
     }
 
     async fn repository(&self) -> Result<Repository> {
-        let target = self.engine.backups.targets.open(&self.inflow.target).await?;
-        // Without this, every object of a directory that is not mounted would count as lost.
-        target.check().await.map(|()| target.repository(self.inflow.repository))
+        let target = self.engine.backups.targets.open_checked(&self.inflow.target).await?;
+        Ok(target.repository(self.inflow.repository))
     }
 
     /// Ends the inflow. The markers are deleted first, so that their deletion is logged before any
@@ -119,13 +116,12 @@ impl Task<'_> {
     async fn end(&self, end: BackupChange, event: String) {
         self.retry(|| self.unmark(None)).await;
         // The change may stop this engine before the proposal returns, so the event needs its own task.
-        self.retry(|| {
+        let attempt = || async {
             let (engine, end, event) = (self.engine.clone(), end.clone(), event.clone());
-            let task =
-                tokio::spawn(async move { engine.propose(end).await.map(|()| engine.note(event)) });
-            async { task.await.map_err(|error| holdfast_backup::Error::Volume(error.to_string()))? }
-        })
-        .await;
+            uninterrupted(async move { engine.propose(end).await.map(|()| engine.note(event)) })
+                .await?
+        };
+        self.retry(attempt).await;
     }
 
     async fn advance(&self, stage: InflowStage) -> Result<()> {

@@ -26,16 +26,13 @@ pub(super) async fn update_schedules(
     for (name, spec) in changes(&volume, target, root) {
         let done = if spec.is_some() { "set" } else { "removed" };
         let (key, spec) = ((ScheduleAction::Backup, name.clone()), spec.map(Box::new));
-        let outcome = match backups
-            .propose(BackupChange::PutSchedule { volume: Some(id), key, spec })
-            .await
-        {
+        let put = BackupChange::PutSchedule { volume: Some(id), key, spec };
+        let outcome = match backups.propose(put).await {
             Ok(()) => format!("is {done}, as in the previous owner's cluster"),
             Err(ProposeError::Rejected(why)) => format!("differs from the previous owner's: {why}"),
             Err(error) => return Err(Error::Volume(format!("cannot update a schedule: {error}"))),
         };
-        let event = format!("volume {}: its backup schedule {name} {outcome}", volume.name);
-        backups.cluster.events.record(event);
+        backups.note(&volume.name, format!("its backup schedule {name} {outcome}"));
     }
     Ok(())
 }

@@ -6,11 +6,12 @@
 
 mod plan;
 
-use super::{Backups, Stamp, rollback, settings};
+use super::{Backups, Stamp, protect, rollback, settings, uninterrupted};
 use holdfast_backup::{Error, Repository, Result, Rivals};
-use holdfast_meta::{BackupChange, FeatureLevel, TargetName, Volume};
+use holdfast_meta::{BackupChange, Catalogue, FeatureLevel, TargetName, Volume};
 use holdfast_types::VolumeId;
-use plan::{Baseline, Finding, Step, find, running_jobs};
+use plan::{Baseline, Finding, Question, Step, running_jobs};
+use serde_json::Value;
 
 /// What this process remembers of a stored volume. An image of the machine does not contain it, so
 /// it tells the writes of a living copy from those that a rollback has lost.
@@ -23,19 +24,23 @@ pub(super) enum Memory {
 
 /// The result of a comparison.
 #[derive(Default)]
-pub(crate) struct Compared {
+pub(super) struct Compared {
     /// Whether the volume has another history or stored volume now, or its log was fenced.
-    pub(crate) has_changed: bool,
+    pub(super) has_changed: bool,
     /// Whether the result holds for as long as the root stays the same.
     pub(super) is_settled: bool,
     /// The other lines that still have a state.
-    pub(crate) other_lines: Vec<VolumeId>,
+    pub(super) other_lines: Vec<VolumeId>,
 }
+
+/// The result of a comparison that has found nothing to record.
+const SETTLED: Compared =
+    Compared { has_changed: false, is_settled: true, other_lines: Vec::new() };
 
 impl Backups {
     /// Separates the line of a volume from that of any other copy that has written to `target`, and
     /// records the other lines. Damage is left to the checks, because it must not prevent a backup.
-    pub(crate) async fn compare_lines(
+    pub(super) async fn compare_lines(
         &self,
         id: VolumeId,
         target: &TargetName,
@@ -53,7 +58,7 @@ impl Backups {
     ) -> Result<Compared> {
         match Box::pin(self.compare(id, target, unused_epoch)).await {
             Err(error) if error.is_data_loss() || matches!(error, Error::Unreadable(..)) => {
-                Ok(Compared { is_settled: true, ..Compared::default() })
+                Ok(SETTLED)
             }
             compared => compared,
         }
@@ -66,42 +71,34 @@ impl Backups {
         unused_epoch: Option<u64>,
     ) -> Result<Compared> {
         let before = self.cluster.catalogue();
-        let volume = before.volume(id).filter(|it| it.makes_backups() && it.inflow().is_none());
-        let (Some(volume), Ok(record)) = (volume, before.backup_target(target)) else {
-            return Ok(Compared { is_settled: true, ..Compared::default() });
-        };
+        let Some((volume, url)) = plan::subject(&before, id, target) else { return Ok(SETTLED) };
         let (key, process) = ((target.clone(), volume.repository(target)), self.targets.process());
         let repository = self.targets.open(target).await?.with_half_reserve().repository(key.1);
         let memories = &self.targets.observations.lines;
         let memory = memories.lock().get(&key).cloned();
         let root = repository.root().await?;
-        if root.check_owner(self.owner(id)).is_err() || root.follows_lost_root() {
+        if !plan::is_comparable(&root, self.owner(id)) {
             memories.lock().remove(&key);
             return self.report_lines(id, target, false).await;
         }
-        let baseline = match &memory {
-            Some(Memory::Current(it)) if it.url == record.url => Some(it),
-            _ => None,
-        };
+        let (baseline, has_yielded) = plan::recall(memory.as_ref(), url);
         let stopped_ms = self.cluster.meta.last_written_before_start_ms();
         let this = (process, self.cluster.catalogue_at_start().zip(stopped_ms));
-        let catalogue = match find(&root, (&before, volume, target), this, (baseline, unused_epoch))
-        {
+        let find = |catalogue: &Catalogue, volume: &Volume| {
+            plan::find(&root, (catalogue, volume, target), this, (baseline, unused_epoch))
+        };
+        let catalogue = match find(&before, volume) {
             Finding::Alone => before.clone(),
             _ => rollback::latest(self).await?,
         };
         let Some(latest) = catalogue.volume(id).filter(|it| it.repository(target) == key.1) else {
             return Ok(Compared::default());
         };
-        let finding = find(&root, (&catalogue, latest, target), this, (baseline, unused_epoch));
-        let has_yielded = matches!(memory, Some(Memory::Yielded));
-        // The replicas are asked only if the step depends on their answer.
-        let is_behind = match finding {
-            Finding::Alone if !has_yielded && baseline.is_none() => {
-                self.is_behind(id, &repository).await?
-            }
-            Finding::Succeeded(_) => self.lacks_states(id, &repository).await?,
-            _ => Some(false),
+        let finding = find(&catalogue, latest);
+        let is_behind = match plan::question(&finding, has_yielded, baseline.is_some()) {
+            Some(Question::IsBehind) => self.is_behind(id, &repository).await?,
+            Some(Question::LacksStates) => self.lacks_states(id, &repository).await?,
+            None => Some(false),
         };
         let step = plan::step(finding, is_behind, has_yielded, root.has_younger_writer(process));
         let has_changed = matches!(step, Step::Move(_) | Step::Split(_));
@@ -110,23 +107,21 @@ impl Backups {
                 let has_lines =
                     root.first_line().is_some() || !latest.other_lines(target).is_empty();
                 if is_current {
-                    let (url, running) =
-                        (record.url.clone(), running_jobs(&before, volume, target));
+                    let (url, running) = (url.to_owned(), running_jobs(&before, volume, target));
                     let last_job = volume.recent_backup_jobs(target).last().copied();
                     let baseline = Baseline { url, root, process, last_job, running };
                     memories.lock().insert(key, Memory::Current(baseline));
                 }
                 if !has_lines {
-                    return Ok(Compared { is_settled: true, ..Compared::default() });
+                    return Ok(SETTLED);
                 }
             }
             Step::Move(line) => self.move_to(latest, target, line).await?,
             Step::Split(rivals) => {
-                // A separate task completes all steps, even if the caller stops waiting.
                 let (backups, volume, target) = (self.clone(), latest.clone(), target.clone());
                 let split =
                     async move { backups.split(&volume, &target, &repository, &rivals).await };
-                tokio::spawn(split).await.map_err(|error| Error::Volume(error.to_string()))??;
+                uninterrupted(split).await??;
             }
             Step::Yield => drop(memories.lock().insert(key, Memory::Yielded)),
             Step::AwaitBranch => {}
@@ -150,8 +145,7 @@ impl Backups {
             rollback::latest(self).await?;
         }
         let (line, as_of) = (VolumeId::random(), Stamp::now(self));
-        let restore =
-            |stored: &mut serde_json::Value| settings::update(stored, volume, target, &as_of);
+        let restore = |stored: &mut Value| settings::update(stored, volume, target, &as_of);
         if !repository.split(self.owner(volume.id), rivals, line, restore).await? {
             return Ok(());
         }
@@ -160,24 +154,17 @@ impl Backups {
              copy's states are the stored volume {line} from now on",
             volume.name
         ));
-        if super::protect::wanted(volume) == Some(target) {
-            let (volume, epoch) = (volume.id, volume.epoch);
+        if protect::wanted(volume) == Some(target) {
             // If this fails, the shipper finds the fence with its next object.
-            let _ =
-                self.propose(BackupChange::SetNeedsBase { volume, epoch, needs_base: true }).await;
+            self.request_base(volume).await;
         }
         Ok(())
     }
 
     async fn move_to(&self, volume: &Volume, target: &TargetName, line: VolumeId) -> Result<()> {
-        let (id, name) = (volume.id, &volume.name);
-        let relink = BackupChange::Relink {
-            volume: id,
-            target: target.clone(),
-            repository: line,
-            keep_s: None,
-        };
-        self.change(relink).await?;
+        let (name, volume, to) = (&volume.name, volume.id, target.clone());
+        self.change(BackupChange::Relink { volume, target: to, repository: line, keep_s: None })
+            .await?;
         self.cluster.events.record(format!(
             "volume {name}: another copy of this cluster keeps its stored volume in {target}, so \
              its backups continue in the stored volume {line}"
@@ -203,12 +190,9 @@ impl Backups {
         if volume.other_lines(target) != lines
             && self.cluster.catalogue().feature_level() >= FeatureLevel::V9
         {
-            let note = BackupChange::NoteLines {
-                volume: id,
-                target: target.clone(),
-                lines: lines.clone(),
-            };
-            is_settled &= self.propose(note).await.is_ok();
+            let (target, lines) = (target.clone(), lines.clone());
+            is_settled &=
+                self.propose(BackupChange::NoteLines { volume: id, target, lines }).await.is_ok();
         }
         Ok(Compared { has_changed, is_settled, other_lines: lines })
     }

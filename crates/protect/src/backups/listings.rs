@@ -45,7 +45,7 @@ pub(super) fn derive(
 impl Backups {
     /// Copies this node's latest listing of a stored volume to the catalogue, so that the next
     /// report shows it. After a failure, the witness tries again.
-    pub(crate) async fn record_listing(&self, target: &TargetName, repository: VolumeId) {
+    pub(super) async fn record_listing(&self, target: &TargetName, repository: VolumeId) {
         let (unrecorded, key) = (&self.targets.observations.listings, (target.clone(), repository));
         let Some((url, listing)) = unrecorded.lock().get(&key).cloned() else { return };
         let catalogue = self.cluster.catalogue();
@@ -66,7 +66,7 @@ impl Backups {
     }
 
     /// Records the backups that a newly added target already holds for this cluster's volumes.
-    pub(crate) async fn discover_listings(&self, target: &TargetName) {
+    pub(super) async fn discover_listings(&self, target: &TargetName) {
         if !self.cluster.catalogue().derives_backup_reports() {
             return;
         }
@@ -91,7 +91,7 @@ impl Backups {
 
     /// Reads the volume's root and compares its lines, unless both are done for the newest root.
     async fn refresh_listing(&self, volume: &Volume, target: &TargetName) -> Result<()> {
-        let repository = self.targets.open(target).await?.repository(volume.repository(target));
+        let repository = self.repository(volume, target).await?;
         let (compared, key) =
             (&self.targets.observations.compared, (target.clone(), repository.id()));
         let listed = volume.backup_listing(target).map(|it| it.root);
@@ -130,8 +130,8 @@ impl Listings {
         let (target, id) = self.round.pop_front().filter(|it| !self.unreachable.contains(&it.0))?;
         let volume = self.backups.cluster.volume(id).filter(Volume::makes_backups)?;
         // The checks report damage, and the probe of the target reports any other failure.
-        if self.backups.refresh_listing(&volume, &target).await.is_err_and(|it| !it.is_data_loss())
-        {
+        let refreshed = self.backups.refresh_listing(&volume, &target).await;
+        if refreshed.is_err_and(|it| !it.is_data_loss()) {
             self.unreachable.insert(target.clone());
         }
         // Volumes without a listing do not wait, so that reports are right soon after an upgrade.

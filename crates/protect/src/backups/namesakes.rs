@@ -150,16 +150,13 @@ fn judge(
     root: &Root,
     now: &Stamp,
 ) -> (Visit, Option<Volume>) {
-    let (Some(owner), Some(name)) = (root.owner, root.settings["name"].as_str()) else {
+    let Some(name) = root.settings["name"].as_str().filter(|_| root.owner.is_some()) else {
         return (Visit::Empty, None);
     };
-    if owner != backups.owner(owner.volume) {
-        return (Visit::Named(None), None);
-    }
+    let Some(owner) = backups.own_volume(root) else { return (Visit::Named(None), None) };
     // Only the older process answers, so two copies do not answer each other for ever.
-    let answers = |it: &Volume| {
-        it.id != owner.volume && now.has_older_writer_than(&Stamp::of(&root.settings))
-    };
+    let answers =
+        |it: &Volume| it.id != owner && now.has_older_writer_than(&Stamp::of(&root.settings));
     (Visit::Named(Some(name.to_owned())), holder(backups, target, name).filter(answers))
 }
 

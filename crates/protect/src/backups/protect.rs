@@ -5,6 +5,7 @@ use super::{
     registry::Transfer,
     rollback,
     start::{self, BackupRequest},
+    uninterrupted,
 };
 use futures_util::future::BoxFuture;
 use holdfast_backup::{
@@ -17,7 +18,7 @@ use holdfast_cluster::{
 use holdfast_engine::runtime::CommitBatch;
 use holdfast_io::BootClock;
 use holdfast_local::clock::{self, now_ms};
-use holdfast_meta::{BackupChange, BackupKind, Catalogue, TargetName, Volume};
+use holdfast_meta::{BackupChange, BackupKind, Catalogue, SnapshotName, TargetName, Volume};
 use holdfast_types::{BLOCK_BYTES, HistoryId, VolumeId};
 use std::{
     sync::{
@@ -52,7 +53,7 @@ pub(super) async fn open_feed(engine: &Engine, unchanged: bool) -> mpsc::Receive
     let cluster = &engine.backups.cluster;
     let catalogues = cluster.meta.catalogue();
     let route = |it: &Volume| Some((destination(it)?, it.backups.branch));
-    let first = cluster.volume(volume).as_ref().and_then(route);
+    let first = engine.find(route);
     let is_wanted = move || catalogues.borrow().volume(volume).and_then(route) == first;
     // Without an engine, the feed is simply empty.
     if let Some(mut feed) = cluster.shard.commit_feed(volume, epoch, unchanged).await {
@@ -164,11 +165,8 @@ impl Controller for Protection<'_> {
         let (target, id) = to.clone();
         let (owner, host) = (backups.owner(engine.volume), Arc::new(SystemHost));
         let shipment = Shipment::new(owner, history, epoch, host, backups.budget.clone());
-        let transfer = backups.registry.add(
-            engine.volume,
-            TransferRole::Shipper,
-            Transfer::shipping(shipment),
-        );
+        let shipping = Transfer::shipping(shipment);
+        let transfer = backups.registry.add(engine.volume, TransferRole::Shipper, shipping);
         let (repository, keep_ms) = (OnceCell::new(), AtomicU64::new(u64::MAX));
         let shipper =
             Shipper { engine: engine.clone(), target, id, history, epoch, repository, keep_ms };
@@ -221,31 +219,43 @@ impl Shipper {
     /// Stores the error in the catalogue, so that it is still reported after the engine has stopped.
     async fn record_refusal(&self, error: String) {
         let (volume, target) = (self.engine.volume, self.target.clone());
-        let current = self.engine.backups.cluster.volume(volume).as_ref().and_then(destination);
-        if current == Some((target.clone(), self.id)) {
+        if self.engine.find(destination) == Some((target.clone(), self.id)) {
             // If this proposal fails, the event still records the error.
             let _ = self.engine.propose(BackupChange::NoteError { volume, target, error }).await;
         }
     }
 
+    /// Whether the catalogue asks for a base, if the volume is protected.
+    fn stored_needs_base(&self) -> Option<bool> {
+        self.engine.find(|it| Some(it.backups.protection.as_ref()?.needs_base))
+    }
+
     /// Whether the protection only pauses in the trash, so that the target still needs the backlog.
     fn is_paused(&self) -> bool {
-        let catalogue = self.engine.backups.cluster.catalogue();
+        let catalogue = self.engine.catalogue();
         let entry = catalogue.volume(self.engine.volume).and_then(Volume::trash_entry);
         entry.and_then(|it| it.protection.as_ref()).is_some_and(|it| it.target == self.target)
             && catalogue.writable_target(&self.target).is_ok()
     }
 
-    /// The id of a running base at or above `lsn`.
-    fn running_base(&self, catalogue: &Catalogue, lsn: u64) -> Option<u64> {
-        let jobs = catalogue.backup_jobs(self.engine.volume, &self.target).into_iter();
-        let is_enough = |view: &Volume| {
-            view.origin.as_ref().and_then(|it| catalogue.snapshot(it.snapshot)?.position())
-                >= Some(lsn)
-        };
-        jobs.filter(|(view, job)| job.kind == BackupKind::Base && is_enough(view))
-            .map(|(_, job)| job.id)
-            .next()
+    async fn start_base(&self) -> Result<()> {
+        let name = format!("base-{:016x}", start::random()).parse::<SnapshotName>();
+        let name = name.map_err(|bad| Error::Volume(bad.to_string()))?;
+        let (target, kind) = (self.target.clone(), BackupKind::Base);
+        let request = BackupRequest { target, name, kind, full: false };
+        let (cluster, volume) = (self.engine.backups.cluster.clone(), self.engine.volume);
+        // The snapshot must get its backup job even if the engine stops meanwhile.
+        let start = async move { start::from_volumes(&cluster, &[volume], &request).await };
+        let failed = |error| Error::Volume(format!("cannot start a base backup: {error}"));
+        uninterrupted(start).await?.map_err(failed)
+    }
+
+    /// Whether a base at or above `lsn` is being uploaded.
+    fn has_running_base(&self, catalogue: &Catalogue, lsn: u64) -> bool {
+        let position =
+            |view: &Volume| catalogue.snapshot(view.origin.as_ref()?.snapshot)?.position();
+        let mut jobs = catalogue.backup_jobs(self.engine.volume, &self.target).into_iter();
+        jobs.any(|(view, job)| job.kind == BackupKind::Base && position(view) >= Some(lsn))
     }
 }
 
@@ -265,7 +275,7 @@ impl Controller for ShipmentMonitor<'_> {
     async fn pass(&mut self) -> Next {
         let (Shipper { engine, target, .. }, status) = (self.shipper, self.shipment.status());
         // A check that has found damage asks for a base in the catalogue.
-        let needs_base = engine.find(|it| Some(it.backups.protection.as_ref()?.needs_base));
+        let needs_base = self.shipper.stored_needs_base();
         if needs_base == Some(true) && (!status.needs_base || status.error.is_some()) {
             self.shipment.recheck();
         }
@@ -293,27 +303,19 @@ impl Protected for Shipper {
     }
 
     fn keep_ms(&self) -> u64 {
-        let catalogue = self.engine.backups.cluster.catalogue();
-        if let Some(protection) =
-            catalogue.volume(self.engine.volume).and_then(|it| it.backups.protection.as_ref())
-        {
-            self.keep_ms.store(protection.keep_s * 1000, Relaxed);
+        if let Some(keep_s) = self.engine.find(|it| Some(it.backups.protection.as_ref()?.keep_s)) {
+            self.keep_ms.store(keep_s * 1000, Relaxed);
         }
         self.keep_ms.load(Relaxed)
     }
 
     fn is_keep_outdated(&self) -> bool {
-        self.engine
-            .backups
-            .cluster
-            .catalogue()
-            .volume(self.engine.volume)
-            .is_none_or(|it| it.recovered_ms().is_some())
+        let catalogue = self.engine.catalogue();
+        catalogue.volume(self.engine.volume).is_none_or(|it| it.recovered_ms().is_some())
     }
 
     fn has_ended(&self) -> bool {
-        let catalogue = self.engine.backups.cluster.catalogue();
-        catalogue.volume(self.engine.volume).and_then(wanted) != Some(&self.target)
+        self.engine.catalogue().volume(self.engine.volume).and_then(wanted) != Some(&self.target)
     }
 
     fn check_history(&self, reached: Reached) -> BoxFuture<'_, Result<()>> {
@@ -333,31 +335,11 @@ impl Protected for Shipper {
 
     fn make_base(&self, lsn: u64) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let cluster = self.engine.backups.cluster.clone();
-            if self.running_base(&cluster.catalogue(), lsn).is_none() {
-                let name = format!("base-{:016x}", start::random()).parse();
-                let name = name.map_err(|bad: holdfast_meta::BadSnapshotName| {
-                    Error::Volume(bad.to_string())
-                })?;
-                let request = BackupRequest {
-                    target: self.target.clone(),
-                    name,
-                    kind: BackupKind::Base,
-                    full: false,
-                };
-                let (cluster, volume) = (cluster.clone(), self.engine.volume);
-                // A separate task ensures that the snapshot gets its backup job even if the engine
-                // stops meanwhile.
-                let started = tokio::spawn(async move {
-                    start::from_volumes(&cluster, &[volume], &request).await
-                });
-                let started = started.await.map_err(|error| Error::Volume(error.to_string()))?;
-                started.map_err(|error| {
-                    Error::Volume(format!("cannot start a base backup: {error}"))
-                })?;
+            let cluster = &self.engine.backups.cluster;
+            if !self.has_running_base(&cluster.catalogue(), lsn) {
+                self.start_base().await?;
             }
-            let _ =
-                cluster.meta.catalogue().wait_for(|it| self.running_base(it, lsn).is_none()).await;
+            let _ = cluster.meta.catalogue().wait_for(|it| !self.has_running_base(it, lsn)).await;
             Ok(())
         })
     }
@@ -365,16 +347,10 @@ impl Protected for Shipper {
     fn set_needs_base(&self, needs_base: bool) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let Engine { volume, epoch, .. } = self.engine;
-            let stored =
-                self.engine.backups.cluster.volume(volume).and_then(|it| it.backups.protection);
-            match stored.is_some_and(|it| it.needs_base != needs_base) {
-                true => {
-                    self.engine
-                        .propose(BackupChange::SetNeedsBase { volume, epoch, needs_base })
-                        .await
-                }
-                false => Ok(()),
+            if self.stored_needs_base() != Some(!needs_base) {
+                return Ok(());
             }
+            self.engine.propose(BackupChange::SetNeedsBase { volume, epoch, needs_base }).await
         })
     }
 }

@@ -63,8 +63,7 @@ impl Controller for Reachability {
 }
 
 async fn error(backups: &Backups, name: TargetName) -> Option<(TargetName, String)> {
-    let read = async { backups.targets.open(&name).await?.check().await };
-    let error = match timeout(READ_MAX, read).await {
+    let error = match timeout(READ_MAX, backups.targets.open_checked(&name)).await {
         Ok(result) => result.err()?.to_string(),
         Err(_) => format!("the store did not answer within {READ_MAX:?}"),
     };

@@ -93,7 +93,7 @@ impl Registry {
     }
 
     /// Tells the volume's shipper to upload its buffered writes, or its standby to catch up.
-    pub(crate) fn flush(&self, volume: VolumeId) {
+    pub(super) fn flush(&self, volume: VolumeId) {
         let find = |role| self.0.lock().get(&(volume, role)).and_then(Weak::upgrade);
         find(TransferRole::Shipper).iter().flat_map(|it| &it.shipment).for_each(Shipment::flush);
         find(TransferRole::Inflow).iter().for_each(|it| it.flush.notify_one());

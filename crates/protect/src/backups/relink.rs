@@ -83,16 +83,15 @@ fn compare(history: HistoryId, current: VolumeId, a: &Owned, b: &Owned) -> Order
 }
 
 async fn relink(backups: &Backups, target: &TargetName, volumes: &[VolumeId]) -> Result<()> {
-    let opened = backups.targets.open(target).await?;
-    opened.check().await?;
+    let opened = backups.targets.open_checked(target).await?;
     let mut owned = BTreeMap::<VolumeId, Vec<_>>::new();
     for id in opened.repositories().await? {
         let root = match opened.repository(id).root().await {
             Err(error) if error.is_data_loss() => continue,
             root => root?,
         };
-        if let Some(owner) = root.owner.filter(|it| *it == backups.owner(it.volume)) {
-            owned.entry(owner.volume).or_default().push((id, root));
+        if let Some(owner) = backups.own_volume(&root) {
+            owned.entry(owner).or_default().push((id, root));
         }
     }
     for volume in volumes.iter().filter_map(|id| backups.cluster.volume(*id)) {

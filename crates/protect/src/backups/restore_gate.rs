@@ -3,7 +3,7 @@
 
 use holdfast_backup::LEAF_SLOTS;
 use holdfast_block::{
-    BlockDevice, BlockError, Completion, Extent, Geometry, Op, Reply, Request, Session,
+    BlockDevice, BlockError, Completion, Context, Extent, Geometry, Op, Reply, Request, Session,
 };
 use holdfast_types::{BLOCK_BYTES, SLOT_BYTES, StripePlace, VolumeId};
 use std::{
@@ -256,12 +256,8 @@ impl Gate {
             let (done, answer) = oneshot::channel();
             let slots = groups.start * GROUP_SLOTS..groups.end * GROUP_SLOTS;
             let _ = self.link.demands.send(Demand { slots, done });
-            let is_late = || {
-                request
-                    .context
-                    .io_timeout
-                    .is_some_and(|most| request.context.arrived.elapsed() >= most)
-            };
+            let Context { io_timeout, arrived, .. } = request.context;
+            let is_late = || io_timeout.is_some_and(|most| arrived.elapsed() >= most);
             match answer.await {
                 Ok(Ok(data)) => {
                     let mut present = self.present.borrow_mut();
@@ -296,11 +292,8 @@ impl Gate {
         self.proxies.borrow_mut().push((session.clone(), Rc::downgrade(&proxy)));
         for (end, keep_allocated) in borders.chain([(bytes.end, false)]) {
             for part in self.stripe.parts(offset..end).filter(|part| !part.is_empty()) {
-                let op = Op::WriteZeroes {
-                    offset: part.start,
-                    len: part.end - part.start,
-                    keep_allocated,
-                };
+                let (offset, len) = (part.start, part.end - part.start);
+                let op = Op::WriteZeroes { offset, len, keep_allocated };
                 self.forward(&proxy, Request { tag: running, context: request.context, op });
                 running += 1;
             }
@@ -328,7 +321,7 @@ fn open(session: &Weak<Session>) -> Result<Rc<Session>, BlockError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_block::{Context, SessionId};
+    use holdfast_block::SessionId;
 
     /// A device that answers nothing, and reports the session of each request.
     struct Silent(RefCell<Vec<Rc<Session>>>, mpsc::UnboundedSender<Rc<Session>>);

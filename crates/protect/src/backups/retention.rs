@@ -3,6 +3,7 @@
 use super::{Backups, stored_settings};
 use crate::schedules;
 use holdfast_backup::{Purpose, Repository, Result, Root, is_future};
+use holdfast_cluster::Cluster;
 use holdfast_local::clock::now_ms;
 use holdfast_meta::{BackupJob, BackupKind, ScheduleAction, ScheduleKey, Volume};
 use holdfast_types::VolumeId;
@@ -14,14 +15,13 @@ fn schedule_of(volume: &Volume, job: &BackupJob) -> Option<ScheduleKey> {
         .then(|| (ScheduleAction::Backup, name.clone()))
 }
 
-/// The purpose of a scheduled backup. Its commit deletes nothing if that is left to [`expire`].
+/// The purpose of a backup. The commit of a scheduled one deletes nothing if that is left to [`expire`].
 pub(super) fn purpose(volume: &Volume, job: &BackupJob) -> Purpose {
-    let Some(key) = schedule_of(volume, job) else { return Purpose::Manual };
+    let unscheduled = if job.kind == BackupKind::Base { Purpose::Base } else { Purpose::Manual };
+    let Some(key) = schedule_of(volume, job) else { return unscheduled };
     let counted = volume.schedule(&key).filter(|_| volume.expires_by_count(&key));
-    Purpose::Scheduled {
-        schedule: key.1.to_string(),
-        keep: counted.map_or(u32::MAX, |it| it.schedule.keep),
-    }
+    let keep = counted.map_or(u32::MAX, |it| it.schedule.keep);
+    Purpose::Scheduled { schedule: key.1.to_string(), keep }
 }
 
 /// Deletes what the schedule of the completed `job` no longer keeps. It is idempotent.
@@ -47,10 +47,8 @@ pub(super) async fn expire(
 fn expired(root: &Root, volume: &Volume, key: &ScheduleKey, settled_s: u64) -> Vec<u64> {
     let is_own = |it: &Purpose| matches!(it, Purpose::Scheduled { schedule, .. } if schedule == key.1.as_str());
     let expired_among = |with_damaged: bool| {
-        let own = root
-            .complete()
-            .filter(|it| root.is_on_main_line(it.id))
-            .filter(|it| is_own(&it.purpose) && (with_damaged || !root.is_damaged(it)));
+        let own = root.complete().filter(|it| root.is_on_main_line(it.id) && is_own(&it.purpose));
+        let own = own.filter(|it| with_damaged || !root.is_damaged(it));
         schedules::expired(settled_s, volume, key, own.map(|it| (it, it.taken_ms)).collect())
     };
     // Apply retention to the intact backups separately, so that a damaged backup never causes an
@@ -68,17 +66,23 @@ pub(super) async fn may_be_protected(
     repository: &Repository,
     volume: VolumeId,
 ) -> Result<bool> {
-    let cluster = &backups.cluster;
-    let recovered_ms = match cluster.volume(volume) {
+    let Some(recovered_ms) = doubted_until_ms(&backups.cluster, volume) else { return Ok(false) };
+    Ok(is_protected_before(&*repository.root().await?, recovered_ms))
+}
+
+/// The time of the recovery that may have lost the volume's protection.
+fn doubted_until_ms(cluster: &Cluster, volume: VolumeId) -> Option<u64> {
+    match cluster.volume(volume) {
         Some(volume) => volume.recovered_ms().filter(|_| !volume.backups.is_protection_confirmed),
         // Metadata that was restored from an image can lack a newer volume without a known gap.
         None if cluster.catalogue().has_never_known(volume) => Some(u64::MAX),
         None => cluster.last_gap().recovered_ms(),
-    };
-    let Some(recovered_ms) = recovered_ms else { return Ok(false) };
-    let root = repository.root().await?;
+    }
+}
+
+fn is_protected_before(root: &Root, recovered_ms: u64) -> bool {
     let newest = root.complete().rfind(|it| it.purpose == Purpose::Base);
     let may_be_older = |taken_ms| taken_ms <= recovered_ms || is_future(taken_ms, now_ms());
-    Ok(stored_settings(&root).protection_keep_s.is_some()
-        && newest.is_some_and(|base| may_be_older(base.taken_ms)))
+    stored_settings(root).protection_keep_s.is_some()
+        && newest.is_some_and(|base| may_be_older(base.taken_ms))
 }

@@ -3,11 +3,11 @@
 
 use super::{Backups, Engine, protect, start};
 use futures_util::future::join_all;
-use holdfast_backup::{Error, NewBackup, Reached, Repository, Result, Root};
+use holdfast_backup::{Error, NewBackup, Owner, Reached, Repository, Result, Root};
 use holdfast_cluster::PROPOSE_MAX;
 use holdfast_local::clock::now_ms;
-use holdfast_meta::{BackupChange, Catalogue, FeatureLevel, TargetName, Volume};
-use holdfast_types::{HistoryId, VolumeId};
+use holdfast_meta::{BackupChange, Catalogue, FeatureLevel, ReplicaMember, TargetName, Volume};
+use holdfast_types::{Epoch, HistoryId, VolumeId};
 use std::sync::Arc;
 
 /// Why a volume that finds its target ahead begins another history.
@@ -56,12 +56,10 @@ pub(super) async fn check_log(
     reached: Reached,
 ) -> Result<()> {
     let rolled_back = |catalogue: &Catalogue| {
-        catalogue
-            .volume(engine.volume)
-            .filter(|it| is_log_ahead(catalogue, it, epoch, &reached))
-            .cloned()
+        let is_ahead = |it: &&Volume| is_log_ahead(catalogue, it, epoch, &reached);
+        catalogue.volume(engine.volume).filter(is_ahead).cloned()
     };
-    if rolled_back(&engine.backups.cluster.catalogue()).is_none() {
+    if rolled_back(&engine.catalogue()).is_none() {
         return Ok(());
     }
     let catalogue = latest(&engine.backups).await?;
@@ -89,16 +87,21 @@ fn is_log_ahead(catalogue: &Catalogue, volume: &Volume, epoch: u64, reached: &Re
 pub(super) async fn check_promotion(engine: &Engine, repository: &Repository) -> Result<bool> {
     let root = repository.root().await?;
     let catalogue = latest(&engine.backups).await?;
-    let Some(volume) = catalogue.volume(engine.volume) else { return Ok(false) };
-    let is_rolled_back = root.owner == Some(engine.backups.owner(volume.id))
-        && volume.epoch == engine.epoch
-        && root.owner_epoch() > volume.backups.stored_epoch(volume.epoch);
-    if is_rolled_back {
-        branch(&engine.backups, volume, root.owner_epoch(), LOST).await?;
-        // The caller reads the new epoch offset from this node's catalogue.
-        latest(&engine.backups).await?;
-    }
-    Ok(is_rolled_back)
+    let owner = engine.backups.owner(engine.volume);
+    let volume = catalogue.volume(engine.volume);
+    let Some(volume) = volume.filter(|it| has_lost_engine(it, engine.epoch, owner, &root)) else {
+        return Ok(false);
+    };
+    branch(&engine.backups, volume, root.owner_epoch(), LOST).await?;
+    // The caller reads the new epoch offset from this node's catalogue.
+    latest(&engine.backups).await.map(|_| true)
+}
+
+/// Whether `root` names a later engine of the volume than its current one, whose epoch is `epoch`.
+fn has_lost_engine(volume: &Volume, epoch: Epoch, owner: Owner, root: &Root) -> bool {
+    root.owner == Some(owner)
+        && volume.epoch == epoch
+        && root.owner_epoch() > volume.backups.stored_epoch(epoch)
 }
 
 /// Corrects the history and the epoch of a backup that the view's `engine` is about to upload.
@@ -108,39 +111,59 @@ pub(super) async fn check_backup(
     repository: &Repository,
     new: &mut NewBackup,
 ) -> Result<()> {
-    let (cluster, root) = (&engine.backups.cluster, repository.root().await?);
+    let (backups, root) = (&engine.backups, repository.root().await?);
     let writer = root.writer_epoch(new.backup.id).filter(|it| *it > new.epoch);
     if root.check_owner(new.owner).is_err() {
         return Ok(());
     }
-    let (id, lsn) = (new.owner.volume, new.backup.lsn);
+    let (id, history) = (new.owner.volume, new.backup.history);
     // A shipper compares the log itself.
-    let has_shipper =
-        cluster.volume(new.owner.volume).is_some_and(|it| protect::wanted(&it) == Some(target));
-    let stored = stored_position(repository, &root, new.backup.history, !has_shipper).await?;
-    if writer.is_none() && stored <= known_position(&cluster.catalogue(), id).max(lsn) {
+    let has_shipper = engine.catalogue().volume(id).and_then(protect::wanted) == Some(target);
+    let stored = stored_position(repository, &root, history, !has_shipper).await?;
+    if writer.is_none() && !may_be_ahead(&engine.catalogue(), new, stored) {
         return Ok(());
     }
-    let mut catalogue = latest(&engine.backups).await?;
-    // If no later engine exists, the job's writer is from the lost future.
-    if catalogue.volume(engine.volume).is_some_and(|it| it.epoch == engine.epoch) {
-        new.epoch = writer.unwrap_or(new.epoch);
-    }
-    let Some(volume) = catalogue.volume(new.owner.volume).cloned() else { return Ok(()) };
-    // Below level 8, a backup in the wrong order is better than none.
-    let is_ahead = catalogue.feature_level() >= FeatureLevel::V8
-        && stored > known_position(&catalogue, id).max(lsn)
-        && present_position(&engine.backups, &catalogue, volume.id)
-            .await
-            .is_some_and(|it| stored > it);
-    if is_ahead {
-        if volume.backup_history() == new.backup.history {
-            branch(&engine.backups, &volume, 0, LOST).await?;
-            catalogue = latest(&engine.backups).await?;
-        }
-        new.backup.history = catalogue.volume(volume.id).unwrap_or(&volume).backup_history();
+    let catalogue = latest(backups).await?;
+    let (epoch, suspect) = plan_correction(&catalogue, engine, new, writer, stored);
+    new.epoch = epoch;
+    if let Some(volume) = suspect
+        && present_position(backups, &catalogue, id).await.is_some_and(|it| stored > it)
+    {
+        new.backup.history = leave_history(backups, volume, history).await?;
     }
     Ok(())
+}
+
+/// Whether the `stored` position is beyond both the `new` backup and what the catalogue knows.
+fn may_be_ahead(catalogue: &Catalogue, new: &NewBackup, stored: u64) -> bool {
+    stored > known_position(catalogue, new.owner.volume).max(new.backup.lsn)
+}
+
+/// The epoch of a backup whose job has a later `writer`, and its volume if only the replicas can rule
+/// a rollback out.
+fn plan_correction<'a>(
+    catalogue: &'a Catalogue,
+    view: &Engine,
+    new: &NewBackup,
+    writer: Option<u64>,
+    stored: u64,
+) -> (u64, Option<&'a Volume>) {
+    // If no later engine exists, the job's writer is from the lost future.
+    let is_latest = catalogue.volume(view.volume).is_some_and(|it| it.epoch == view.epoch);
+    let epoch = writer.filter(|_| is_latest).unwrap_or(new.epoch);
+    // Below level 8, a backup in the wrong order is better than none.
+    let is_suspect =
+        catalogue.feature_level() >= FeatureLevel::V8 && may_be_ahead(catalogue, new, stored);
+    (epoch, catalogue.volume(new.owner.volume).filter(|_| is_suspect))
+}
+
+/// Returns the history that follows the `lost` one. It begins that history unless the volume has already.
+async fn leave_history(backups: &Backups, volume: &Volume, lost: HistoryId) -> Result<HistoryId> {
+    if volume.backup_history() != lost {
+        return Ok(volume.backup_history());
+    }
+    branch(backups, volume, 0, LOST).await?;
+    Ok(latest(backups).await?.volume(volume.id).unwrap_or(volume).backup_history())
 }
 
 /// The last position of `history` in the repository's backups, and optionally in its log.
@@ -177,10 +200,8 @@ async fn present_position(backups: &Backups, catalogue: &Catalogue, id: VolumeId
     let (cluster, mut position) = (&backups.cluster, 0);
     for stripe in &catalogue.volume(id)?.stripes {
         let voters = &stripe.set.members;
-        let asked: Vec<_> = voters
-            .iter()
-            .map(|it| cluster.surviving_state(it.node, stripe.id, it.replica))
-            .collect();
+        let ask = |it: &ReplicaMember| cluster.surviving_state(it.node, stripe.id, it.replica);
+        let asked: Vec<_> = voters.iter().map(ask).collect();
         let mut states: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         states.retain(|it| it.history == stripe.history && !it.damaged && !it.mixed);
         if states.len() <= voters.len() / 2 {
@@ -193,10 +214,9 @@ async fn present_position(backups: &Backups, catalogue: &Catalogue, id: VolumeId
 
 /// A catalogue that has every change from before the target was read.
 pub(super) async fn latest(backups: &Backups) -> Result<Arc<Catalogue>> {
-    let cluster = &backups.cluster;
-    let barrier = cluster.meta.read_barrier(PROPOSE_MAX).await;
+    let barrier = backups.cluster.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| Error::Volume(format!("cannot read the catalogue: {error}")))?;
-    Ok(cluster.catalogue())
+    Ok(backups.cluster.catalogue())
 }
 
 /// Continues the volume's backups under a new history, with epochs above `stored_epoch`.
@@ -206,17 +226,14 @@ pub(super) async fn branch(
     stored_epoch: u64,
     cause: &str,
 ) -> Result<()> {
-    let cluster = &backups.cluster;
-    if cluster.catalogue().feature_level() < FeatureLevel::V8 {
+    if backups.cluster.catalogue().feature_level() < FeatureLevel::V8 {
         return Err(Error::Volume(format!("{cause}; the transfer resumes at feature level 8")));
     }
     let (from, to) = (volume.backups.branch, start::random());
     let change =
         BackupChange::Branch { volume: volume.id, from, to, stored_epoch, now_ms: now_ms() };
     backups.change(change).await?;
-    cluster.events.record(format!(
-        "volume {}: {cause}; they stay restorable, and new backups begin another history",
-        volume.name
-    ));
+    let what = format!("{cause}; they stay restorable, and new backups begin another history");
+    backups.note(&volume.name, what);
     Ok(())
 }

@@ -14,6 +14,7 @@ use holdfast_meta::{
 };
 use holdfast_types::VolumeId;
 use parking_lot::Mutex;
+use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
@@ -35,7 +36,7 @@ const SUCCESSOR_LABEL: &str = "kubernetes-replaced-by";
 
 /// What a target should store for a volume: its settings, as of its recovery, its trash version and its
 /// last backup job, which has stored the settings of its time.
-type Wanted = (serde_json::Value, Option<u64>, u32, Option<u64>);
+type Wanted = (Value, Option<u64>, u32, Option<u64>);
 
 /// What the leader has last stored for a volume in a target, or found there.
 struct Last {
@@ -45,20 +46,37 @@ struct Last {
     stamp: Stamp,
 }
 
-type Stored = BTreeMap<(VolumeId, TargetName), Last>;
-
 /// On the leader, writes changed settings to the targets. A restore would
 /// otherwise get those of the last backup, which for a protected volume can be from its creation.
 pub struct SettingsWriter {
     backups: Backups,
-    stored: Stored,
+    stored: BTreeMap<(VolumeId, TargetName), Last>,
     /// The last catalogue whose settings have reached all targets.
     done: Weak<Catalogue>,
 }
 
 impl SettingsWriter {
     pub fn new(backups: Backups) -> Self {
-        Self { backups, stored: Stored::new(), done: Weak::new() }
+        Self { backups, stored: BTreeMap::new(), done: Weak::new() }
+    }
+
+    /// Returns whether all targets were reachable.
+    async fn store_changes(&mut self, catalogue: &Catalogue, as_of: &Stamp) -> bool {
+        let (mut before, mut unreachable) = (std::mem::take(&mut self.stored), BTreeSet::new());
+        for (volume, target) in maintained(catalogue) {
+            let (key, wanted) = ((volume.id, target.clone()), wanted(volume, target));
+            let (root, mut last) =
+                (volume.backup_listing(target).map(|it| it.root), before.remove(&key));
+            let is_done = last.as_ref().is_some_and(|it| it.wanted == wanted && it.root == root);
+            if !is_done && !unreachable.contains(target) {
+                match store(&self.backups, (volume, target), &wanted, as_of, last.as_ref()).await {
+                    Some(stamp) => last = Some(Last { wanted, root, stamp }),
+                    None => _ = unreachable.insert(target),
+                }
+            }
+            self.stored.extend(last.map(|it| (key, it)));
+        }
+        unreachable.is_empty()
     }
 }
 
@@ -73,58 +91,36 @@ impl Controller for SettingsWriter {
 
     async fn pass(&mut self) -> Next {
         let (as_of, catalogue) = (Stamp::now(&self.backups), self.backups.cluster.catalogue());
-        if !self.done.ptr_eq(&Arc::downgrade(&catalogue))
-            && store_changes(&self.backups, &catalogue, &as_of, &mut self.stored).await
-        {
-            self.done = Arc::downgrade(&catalogue);
+        let current = Arc::downgrade(&catalogue);
+        if !self.done.ptr_eq(&current) && self.store_changes(&catalogue, &as_of).await {
+            self.done = current;
         }
         Next::Idle
     }
 }
 
-/// Returns whether all targets were reachable.
-async fn store_changes(
-    backups: &Backups,
-    catalogue: &Catalogue,
-    as_of: &Stamp,
-    stored: &mut Stored,
-) -> bool {
-    let (mut before, mut unreachable) = (std::mem::take(stored), BTreeSet::new());
+/// The volumes whose stored settings the leader keeps current, each with one of its targets.
+fn maintained(catalogue: &Catalogue) -> Vec<(&Volume, &TargetName)> {
     let is_known = |it: &Volume| {
         it.recovered_ms().is_none()
             || it.backups.is_protection_confirmed
             || it.trash_version > 0
             || it.settings.labels.contains_key(SUCCESSOR_LABEL)
     };
-    for volume in catalogue.volumes_with_backups().filter(|it| is_live(it) && is_known(it)) {
-        for target in volume.backups.targets.keys() {
-            // A running backup stores the settings when it commits. Its node's catalogue may lag,
-            // so they are stored again after it has finished.
-            if catalogue.writable_target(target).is_err()
-                || !catalogue.backup_jobs(volume.id, target).is_empty()
-            {
-                continue;
-            }
-            let key = (volume.id, target.clone());
-            let job = volume.recent_backup_jobs(target).last().copied();
-            let wanted =
-                (settings(volume, target), volume.recovered_ms(), volume.trash_version, job);
-            let root = volume.backup_listing(target).map(|it| it.root);
-            let mut last = before.remove(&key);
-            if last.as_ref().is_none_or(|it| it.wanted != wanted || it.root != root) {
-                let written = match unreachable.contains(target) {
-                    true => None,
-                    false => store(backups, (volume, target), &wanted, as_of, last.as_ref()).await,
-                };
-                match written {
-                    Some(stamp) => last = Some(Last { wanted, root, stamp }),
-                    None => _ = unreachable.insert(target),
-                }
-            }
-            stored.extend(last.map(|it| (key, it)));
-        }
-    }
-    unreachable.is_empty()
+    // A running backup stores the settings when it commits. Its node's catalogue may lag, so they are
+    // stored again after it has finished.
+    let is_free = |(volume, target): &(&Volume, &TargetName)| {
+        catalogue.writable_target(target).is_ok()
+            && catalogue.backup_jobs(volume.id, target).is_empty()
+    };
+    let volumes = catalogue.volumes_with_backups().filter(|it| is_live(it) && is_known(it));
+    let all = volumes.flat_map(|it| it.backups.targets.keys().map(move |target| (it, target)));
+    all.filter(is_free).collect()
+}
+
+fn wanted(volume: &Volume, target: &TargetName) -> Wanted {
+    let job = volume.recent_backup_jobs(target).last().copied();
+    (settings(volume, target), volume.recovered_ms(), volume.trash_version, job)
 }
 
 /// Why the leader rewrites stored settings.
@@ -136,12 +132,7 @@ enum Cause {
 }
 
 /// Decides whether the `stored` settings must give way to the `wanted` ones.
-fn cause(
-    stored: &serde_json::Value,
-    wanted: &Wanted,
-    as_of: &Stamp,
-    last: Option<&Last>,
-) -> Option<Cause> {
+fn cause(stored: &Value, wanted: &Wanted, as_of: &Stamp, last: Option<&Last>) -> Option<Cause> {
     let (stamp, (settings, _, trash_version, _)) = (Stamp::of(stored), wanted);
     let is_setting = |key: &&String| ![Stamp::KEY, FORMER_NAMES].contains(&key.as_str());
     let mut keys = [stored, settings].into_iter().filter_map(|it| it.as_object()).flatten();
@@ -170,7 +161,7 @@ async fn store(
     last: Option<&Last>,
 ) -> Option<Stamp> {
     let outcome = Mutex::new((Stamp::default(), None));
-    let change = |stored: &mut serde_json::Value| {
+    let change = |stored: &mut Value| {
         let cause = cause(stored, wanted, as_of, last);
         if cause.is_some() {
             update(stored, volume, target, as_of);
@@ -178,7 +169,7 @@ async fn store(
         *outcome.lock() = (Stamp::of(stored), cause);
     };
     let written = async {
-        let repository = backups.targets.open(target).await?.repository(volume.repository(target));
+        let repository = backups.repository(volume, target).await?;
         let root = repository.root().await?;
         outcome.lock().0 = Stamp::of(&root.settings);
         if cause(&root.settings, wanted, as_of, last).is_none()
@@ -223,17 +214,11 @@ pub(super) fn is_live(volume: &Volume) -> bool {
 /// were before the deletion. After a catalogue recovery, the stored settings may be newer than the
 /// catalogue's, so only a protection that an operator has changed since then replaces them, and
 /// the name and the successor, by which a restore chooses the volume.
-pub(super) fn update(
-    stored: &mut serde_json::Value,
-    volume: &Volume,
-    target: &TargetName,
-    as_of: &Stamp,
-) {
+pub(super) fn update(stored: &mut Value, volume: &Volume, target: &TargetName, as_of: &Stamp) {
     let mut current = settings(volume, target);
     if is_live(volume) {
         let earlier = (stored["name"] == current["name"]).then(|| Stamp::of(stored));
-        current[Stamp::KEY] =
-            serde_json::json!(as_of.following(earlier.as_ref(), volume.trash_version));
+        current[Stamp::KEY] = json!(as_of.following(earlier.as_ref(), volume.trash_version));
     }
     if let Some(names) = stored.get(FORMER_NAMES).filter(|it| it.is_object()) {
         current[FORMER_NAMES] = names.clone();
@@ -266,22 +251,22 @@ pub(super) fn update(
 /// Stores at once that the protection in `target` has ended, or has begun with the retention `keep_s`.
 /// Standbys must no longer assume that an ended log has all writes, and the leader misses an end that is
 /// undone between two of its checks.
-pub(crate) async fn note_protection(
+pub(super) async fn note_protection(
     backups: &Backups,
     volume: &Volume,
     target: &TargetName,
     keep_s: Option<u64>,
 ) -> Result<()> {
-    let repository = backups.targets.open(target).await?.repository(volume.repository(target));
+    let repository = backups.repository(volume, target).await?;
     if keep_s.is_some() && may_be_of_a_copy(backups, volume, &repository).await? {
         return Ok(());
     }
     let now = Stamp::now(backups);
-    let change = |stored: &mut serde_json::Value| {
+    let change = |stored: &mut Value| {
         if stored.is_object() && stored[PROTECTION].is_null() != keep_s.is_none() {
             stored[PROTECTION] = keep_s.into();
             if stored[Stamp::KEY].is_object() {
-                stored[Stamp::KEY] = serde_json::json!(now.amending(Stamp::of(stored)));
+                stored[Stamp::KEY] = json!(now.amending(Stamp::of(stored)));
             }
         }
     };
@@ -291,7 +276,7 @@ pub(crate) async fn note_protection(
 /// Records that a restore has given `name` back to the data of a repository, because the restored
 /// volume has no position before its first backup. It changes only this cluster's repositories. `as_of`
 /// must precede the volume's creation, so that the volume's own positions follow it.
-pub(crate) async fn note_restored(
+pub(super) async fn note_restored(
     backups: &Backups,
     repository: &Repository,
     root: &Root,
@@ -299,13 +284,12 @@ pub(crate) async fn note_restored(
     as_of: &Stamp,
 ) -> Result<()> {
     // With the label, the position would also say that the volume has its claim back.
-    let applies =
-        |it: &serde_json::Value| it["name"] == name && it["labels"][CLAIM_LABEL].is_null();
+    let applies = |it: &Value| it["name"] == name && it["labels"][CLAIM_LABEL].is_null();
     let owner = root.owner.filter(|it| *it == backups.owner(it.volume) && applies(&root.settings));
     let Some(owner) = owner else { return Ok(()) };
-    let advance = |stored: &mut serde_json::Value| {
+    let advance = |stored: &mut Value| {
         if applies(stored) {
-            stored[Stamp::KEY] = serde_json::json!(as_of.renewing(&Stamp::of(stored)));
+            stored[Stamp::KEY] = json!(as_of.renewing(&Stamp::of(stored)));
         }
     };
     repository.update_settings(owner, advance).await
@@ -316,9 +300,8 @@ fn stored_schedules(
     action: ScheduleAction,
     target: &TargetName,
 ) -> Vec<StoredSchedule> {
-    let wanted = volume
-        .all_schedules()
-        .filter(|(key, it)| key.0 == action && it.target.as_ref().is_none_or(|it| it == target));
+    let all = volume.all_schedules().filter(|(key, _)| key.0 == action);
+    let wanted = all.filter(|(_, it)| it.target.as_ref().is_none_or(|it| it == target));
     let stored = wanted.map(|((_, name), it)| StoredSchedule {
         name: name.to_string(),
         interval_s: it.schedule.interval_s,
@@ -329,12 +312,13 @@ fn stored_schedules(
 }
 
 /// What a restore from `target` needs to recreate `volume`.
-fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
+fn settings(volume: &Volume, target: &TargetName) -> Value {
     let protection = volume.backups.protection.as_ref().filter(|it| it.target == *target);
     let mut stored = to_stored(&volume.settings, volume.min_replicas());
     stored.labels.remove(PODS_LABEL);
     stored.labels.remove(RECOVERED_LABEL);
-    serde_json::json!(StoredSettings {
+    let targets = volume.automatic_targets().into_iter();
+    json!(StoredSettings {
         name: volume.name.to_string(),
         logical_block_bytes: volume.logical_block_bytes,
         stripes: volume.id.is_striped().then(|| volume.id.stripe_count()),
@@ -343,16 +327,12 @@ fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
         backup_schedules: stored_schedules(volume, ScheduleAction::Backup, target),
         drill_schedules: stored_schedules(volume, ScheduleAction::Drill, target),
         protection_keep_s: protection.map(|it| it.keep_s),
-        other_targets: volume
-            .automatic_targets()
-            .into_iter()
-            .filter(|it| it != target.as_str())
-            .collect(),
+        other_targets: targets.filter(|it| it != target.as_str()).collect(),
         ..stored
     })
 }
 
 /// The settings in a root. They are empty if the repository has no backup.
-pub(crate) fn stored_settings(root: &Root) -> StoredSettings {
+pub(super) fn stored_settings(root: &Root) -> StoredSettings {
     serde_json::from_value(root.settings.clone()).unwrap_or_default()
 }

@@ -10,7 +10,7 @@ const SKEW_MAX_S: u64 = 1;
 
 /// A [`CataloguePosition`], and what only the writers of a stored volume need to know about it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Stamp {
+pub(super) struct Stamp {
     #[serde(flatten)]
     position: CataloguePosition,
     /// The volume's trash version, which shows whether it has had its name without interruption.
@@ -21,7 +21,7 @@ pub(crate) struct Stamp {
 impl Stamp {
     /// This node's place in the catalogue's changes. Call it before reading the catalogue, so that a
     /// volume never gets a position after its deletion.
-    pub(crate) fn now(backups: &Backups) -> Self {
+    pub(super) fn now(backups: &Backups) -> Self {
         let status = backups.cluster.meta.status();
         let cluster = status.cluster.map(|id| id.to_string()).unwrap_or_default();
         let written_ms = Some(steady_ms(backups));

@@ -30,9 +30,8 @@ pub(crate) async fn from_volumes(
     let catalogue = cluster.catalogue();
     for &id in volumes {
         let volume = catalogue.volume(id).ok_or(Rejected::NoVolume(id))?;
-        catalogue
-            .check_new_backup(volume, &request.target, &request.name)
-            .map_err(Rejected::from)?;
+        let checked = catalogue.check_new_backup(volume, &request.target, &request.name);
+        checked.map_err(Rejected::from)?;
     }
     let label = SnapshotLabel {
         name: format!("backup-{:08x}", random() as u32).parse().ok(),

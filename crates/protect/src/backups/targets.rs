@@ -1,9 +1,6 @@
 //! Opens the catalogue's backup targets.
 
-use super::{
-    host::NodeHost,
-    witness::{Observations, TargetWitness},
-};
+use super::{host::NodeHost, witness::Observations};
 use bytes::Bytes;
 use holdfast_backup::{
     Credentials, Error, Host as _, Key, Location, ObjectLock, Process, PutMode, Result, Store,
@@ -22,10 +19,10 @@ const CREDENTIALS: &str = "credentials";
 
 /// The targets that this node has opened. Cloned handles share the same state.
 #[derive(Clone)]
-pub(crate) struct Targets {
-    cluster: Cluster,
+pub(super) struct Targets {
+    pub(super) cluster: Cluster,
     host: NodeHost,
-    security: Arc<Security>,
+    pub(super) security: Arc<Security>,
     opened: Arc<Mutex<BTreeMap<TargetName, Arc<Opened>>>>,
     pub(super) observations: Arc<Observations>,
 }
@@ -38,7 +35,7 @@ struct Opened {
 }
 
 /// Encrypts credentials and a proxy's URL for the catalogue. A proxy needs feature level 6.
-pub(crate) fn seal_credentials(
+pub(super) fn seal_credentials(
     key: &Key,
     credentials: &Credentials,
     proxy: Option<&str>,
@@ -68,25 +65,23 @@ impl Targets {
     }
 
     /// Opens a target of the catalogue. It follows later changes of its credentials.
-    pub(crate) async fn open(&self, name: &TargetName) -> Result<Target> {
+    pub(super) async fn open(&self, name: &TargetName) -> Result<Target> {
         let opened = self.current(name).await?;
-        let store = Arc::new(CurrentStore {
-            targets: self.clone(),
-            name: name.clone(),
-            url: opened.record.url.clone(),
-        });
+        let (name, url) = (name.clone(), &opened.record.url);
+        let current = Arc::new(CurrentTarget { targets: self.clone(), name, url: url.clone() });
         let host = Arc::new(self.host.clone());
-        let target = Target::new(&opened.record.url, store, opened.key.clone(), host);
-        Ok(target.with_witness(Arc::new(TargetWitness {
-            cluster: self.cluster.clone(),
-            observations: self.observations.clone(),
-            target: name.clone(),
-            url: opened.record.url.clone(),
-        })))
+        Ok(Target::new(url, current.clone(), opened.key.clone(), host).with_witness(current))
+    }
+
+    /// Like [`Self::open`], but reads the target's marker. Without that, every object of a directory that
+    /// is not mounted would count as lost.
+    pub(super) async fn open_checked(&self, name: &TargetName) -> Result<Target> {
+        let target = self.open(name).await?;
+        target.check().await.map(|()| target)
     }
 
     /// Opens a target that need not be in the catalogue.
-    pub(crate) async fn open_record(&self, record: &BackupTarget) -> Result<Target> {
+    pub(super) async fn open_record(&self, record: &BackupTarget) -> Result<Target> {
         let (key, store) = self.connect(record).await?;
         Ok(Target::new(&record.url, store, key, Arc::new(SystemHost)))
     }
@@ -123,12 +118,9 @@ impl Targets {
                 Key::new(&*unwrapped.map_err(locked)?)
             }
         };
-        let (credentials, proxy) =
-            unseal_credentials(&key, &record.credentials).ok_or_else(|| {
-                Error::Unusable(
-                    "the target's stored credentials cannot be read; add the target again".into(),
-                )
-            })?;
+        let unreadable = "the target's stored credentials cannot be read; add the target again";
+        let unsealed = unseal_credentials(&key, &record.credentials);
+        let (credentials, proxy) = unsealed.ok_or_else(|| Error::Unusable(unreadable.into()))?;
         let BackupTarget { url, endpoint, region, ca_certificates, .. } = record.clone();
         let location = Location { url, endpoint, region, ca_certificates, proxy };
         // Opening reads the system's certificates, or a directory that may be on NFS.
@@ -138,15 +130,15 @@ impl Targets {
 }
 
 /// Sends each request with the settings that the catalogue has at that time. Every write of the cluster
-/// to one of its targets passes through here.
-struct CurrentStore {
-    targets: Targets,
-    name: TargetName,
+/// to one of its targets passes through here. It is also the target's witness.
+pub(super) struct CurrentTarget {
+    pub(super) targets: Targets,
+    pub(super) name: TargetName,
     /// The URL at the time of opening. Requests fail if the name is reused for another URL.
-    url: String,
+    pub(super) url: String,
 }
 
-impl CurrentStore {
+impl CurrentTarget {
     async fn store(&self) -> std::result::Result<Arc<dyn Store>, StoreError> {
         match self.targets.current(&self.name).await {
             Ok(opened) if opened.record.url == self.url => Ok(opened.store.clone()),
@@ -169,15 +161,15 @@ impl CurrentStore {
                 true = async { catalogue.wait_for(is_read_only).await.is_ok() } => {}
                 result = request => return result,
             }
-            Err(StoreError::Refused(format!(
-                "backup target {name} is read-only; add it again without --read-only"
-            )))
+            let why =
+                format!("backup target {name} is read-only; add it again without --read-only");
+            Err(StoreError::Refused(why))
         })
     }
 }
 
 #[deny(clippy::missing_trait_methods)]
-impl Store for CurrentStore {
+impl Store for CurrentTarget {
     fn put(&self, name: String, parts: Vec<Bytes>, mode: PutMode) -> StoreFuture<'_, ()> {
         self.write(async move { self.store().await?.put(name, parts, mode).await })
     }

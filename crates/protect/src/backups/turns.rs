@@ -12,9 +12,7 @@ pub(super) struct Turns {
 }
 
 /// Lets a transfer run until it is dropped.
-pub(super) struct Turn {
-    _permits: [Option<OwnedSemaphorePermit>; 2],
-}
+type Turn = [Option<OwnedSemaphorePermit>; 2];
 
 impl Turns {
     pub(super) fn new(per_target: usize) -> Self {
@@ -25,7 +23,7 @@ impl Turns {
     pub(super) async fn wait(&self, target: &str) -> Turn {
         let of_target = self.of_target(target).acquire_owned().await.ok();
         let of_node = self.node.clone().acquire_owned().await.ok();
-        Turn { _permits: [of_node, of_target] }
+        [of_node, of_target]
     }
 
     fn of_target(&self, target: &str) -> Arc<Semaphore> {

@@ -3,16 +3,17 @@
 use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, retention, rollback, settings};
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use holdfast_backup::{
-    Backup, Blocks, ChangedSlots, Collection, Contents, Error, NewBackup, Purpose, Result, Source,
-    back_up, collect,
+    Backup, Blocks, ChangedSlots, Collection, Contents, Error, NewBackup, Result, Source, back_up,
+    collect,
 };
 use holdfast_cluster::{
     SnapshotCallError,
     peer::TransferRole,
     runner::{self, Controller, Next, Retry, Schedule},
 };
+use holdfast_local::clock;
 use holdfast_meta::{
-    BackupChange, BackupJob, BackupKind, Catalogue, CloneOrigin, FeatureLevel, Volume,
+    BackupChange, BackupJob, BackupKind, Catalogue, CloneOrigin, FeatureLevel, Snapshot, Volume,
 };
 use holdfast_types::{BlockMask, SlotNo, SnapshotId, size};
 use std::{collections::BTreeSet, sync::Arc};
@@ -73,7 +74,7 @@ impl Controller for Upload<'_> {
         let Self { engine, job, origin, transfer } = &*self;
         let mut catalogue = engine.backups.cluster.meta.catalogue();
         let _ = catalogue.wait_for(|it| it.may_run(origin.volume, job)).await;
-        let result = self.attempt(transfer).await;
+        let result = self.attempt().await;
         let error = result.as_ref().err();
         let is_final = matches!(error, None | Some(Error::NotOwner(_) | Error::NameTaken(_)));
         // Report the error again if another job's success has cleared it from the catalogue.
@@ -103,53 +104,42 @@ impl Upload<'_> {
         match result {
             Ok(_) if *kind == BackupKind::Base => {}
             Ok(backup) => {
-                let (name, size) = (&backup.name, size::show(backup.contents.uploaded_bytes));
-                events.record(format!(
-                    "backup {volume}@{name}: complete in {target}, {size} uploaded"
-                ));
+                let size = size::show(backup.contents.uploaded_bytes);
+                let backup = format!("backup {volume}@{}", backup.name);
+                events.record(format!("{backup}: complete in {target}, {size} uploaded"));
             }
             Err(error) => {
                 tracing::warn!(volume = %self.origin.volume, backup = %name, %error, "a backup failed");
                 let outlook = if is_final { "failed" } else { "failed, and is retried" };
                 events.record(format!("{what}: {outlook}: {error}"));
-                let (volume, target, error) =
-                    (self.origin.volume, target.clone(), error.to_string());
+                let (volume, target) = (self.origin.volume, target.clone());
+                let note = BackupChange::NoteError { volume, target, error: error.to_string() };
                 // If this proposal fails, the event still records the error.
-                let _ =
-                    self.engine.propose(BackupChange::NoteError { volume, target, error }).await;
+                let _ = self.engine.propose(note).await;
             }
         }
     }
 
-    async fn attempt(&self, transfer: &Transfer) -> Result<Backup> {
+    async fn attempt(&self) -> Result<Backup> {
         let (backups, job) = (&self.engine.backups, self.job);
         let _turn = backups.uploads.wait(job.target.as_str()).await;
         backups.compare_lines(self.origin.volume, &job.target).await?;
         let (volume, backup) = plan_backup(&backups.cluster.catalogue(), &self.origin, job)?;
-        let mut new = NewBackup {
-            backup,
-            owner: backups.owner(volume.id),
-            epoch: self.engine.epoch.get(),
-            full: job.full,
-        };
+        let (owner, epoch) = (backups.owner(volume.id), self.engine.epoch.get());
+        let mut new = NewBackup { backup, owner, epoch, full: job.full };
         let target = backups.targets.open(&job.target).await?;
         let repository = target.repository(volume.repository(&job.target));
         let throttle = backups.targets.throttle(&job.target).await?;
         rollback::check_backup(self.engine, &job.target, &repository, &mut new).await?;
         // A branch suspends the retention, which would otherwise delete the lost backups.
-        if let (BackupKind::Scheduled(_), Some(it)) = (&job.kind, backups.cluster.volume(volume.id))
-        {
-            new.backup.purpose = retention::purpose(&it, job);
+        if let Some(volume) = backups.cluster.volume(volume.id) {
+            new.backup.purpose = retention::purpose(&volume, job);
         }
         let result = loop {
-            let result = back_up(&repository, &new, self, &throttle, &transfer.progress).await;
-            // The name of a scheduled backup may have been taken by a run under another clock, or by
-            // the stored volume's previous owner.
-            match (&result, &job.kind, holdfast_local::clock::next_name(&new.backup.name)) {
-                (Err(Error::NameTaken(_)), BackupKind::Scheduled(_), Some(next)) => {
-                    new.backup.name = next;
-                }
-                _ => break result,
+            let result = back_up(&repository, &new, self, &throttle, &self.transfer.progress).await;
+            match other_name(&job.kind, &new.backup.name, result.as_ref().err()) {
+                Some(name) => new.backup.name = name,
+                None => break result,
             }
         };
         if matches!(result, Err(Error::Superseded)) {
@@ -165,31 +155,32 @@ impl Upload<'_> {
     }
 }
 
+/// The name under which a failed upload is repeated at once. The name of a scheduled backup may have
+/// been taken by a run under another clock, or by the stored volume's previous owner.
+fn other_name(kind: &BackupKind, name: &str, error: Option<&Error>) -> Option<String> {
+    let is_taken = matches!((kind, error), (BackupKind::Scheduled(_), Some(Error::NameTaken(_))));
+    clock::next_name(name).filter(|_| is_taken)
+}
+
 /// The volume whose snapshot `job` uploads, and the backup's record before it has contents.
 fn plan_backup(
     catalogue: &Catalogue,
     origin: &CloneOrigin,
     job: &BackupJob,
 ) -> Result<(Volume, Backup)> {
-    let Some((volume, snapshot)) =
-        catalogue.volume(origin.volume).zip(catalogue.snapshot(origin.snapshot))
-    else {
-        return Err(Error::Volume("the snapshot was lost; delete this backup".to_owned()));
-    };
-    let (purpose, taken_ms) = match &job.kind {
-        BackupKind::Manual => (Purpose::Manual, snapshot.label.created_ms),
-        BackupKind::Scheduled(_) => (retention::purpose(volume, job), snapshot.label.created_ms),
-        BackupKind::Base => (Purpose::Base, job.started_ms),
-    };
+    let source = catalogue.volume(origin.volume).zip(catalogue.snapshot(origin.snapshot));
+    let lost = || Error::Volume("the snapshot was lost; delete this backup".to_owned());
+    let (volume, snapshot) = source.ok_or_else(lost)?;
+    let is_base = job.kind == BackupKind::Base;
     let backup = Backup {
         id: job.id,
         name: job.name.to_string(),
-        purpose,
+        purpose: retention::purpose(volume, job),
         group: job.group.iter().map(ToString::to_string).collect(),
         snapshot: snapshot.id,
         history: volume.backup_history(),
         lsn: snapshot.position().unwrap_or(0),
-        taken_ms,
+        taken_ms: if is_base { job.started_ms } else { snapshot.label.created_ms },
         completed_ms: 0,
         deleted_ms: None,
         size_bytes: snapshot.size_bytes,
@@ -215,21 +206,17 @@ impl Source for Upload<'_> {
     }
 
     fn has_snapshot(&self, snapshot: SnapshotId) -> bool {
-        let catalogue = self.engine.backups.cluster.catalogue();
-        catalogue
-            .snapshot(snapshot)
-            .is_some_and(|it| it.volume == self.origin.volume && it.lsn().is_some())
+        let is_usable = |it: &Snapshot| it.volume == self.origin.volume && it.lsn().is_some();
+        self.engine.catalogue().snapshot(snapshot).is_some_and(is_usable)
     }
 
     fn changes(&self, since: Option<SnapshotId>, from: u64) -> BoxFuture<'_, Result<ChangedSlots>> {
+        let cluster = &self.engine.backups.cluster;
         let (target, from) = (self.origin.snapshot, SlotNo::new(from));
         Box::pin(async move {
-            let changes =
-                self.engine.backups.cluster.changed_slots(self.origin.volume, since, target, from);
+            let changes = cluster.changed_slots(self.origin.volume, since, target, from);
             let (runs, next) = changes.await.map_err(not_compared)?;
-            let runs = runs
-                .into_iter()
-                .map(|(first, count)| first.get()..first.get().saturating_add(count));
+            let runs = runs.into_iter().map(|(at, count)| at.get()..at.get().saturating_add(count));
             Ok((runs.collect(), next.map(SlotNo::get)))
         })
     }
@@ -241,7 +228,7 @@ impl Source for Upload<'_> {
     ) -> BoxFuture<'_, Result<Vec<BlockMask>>> {
         let (target, count) = (self.origin.snapshot, slots.len());
         // A node of an earlier release can neither answer the request nor read a delta.
-        if self.engine.backups.cluster.catalogue().feature_level() < FeatureLevel::V7 {
+        if self.engine.catalogue().feature_level() < FeatureLevel::V7 {
             return Box::pin(std::future::ready(Ok(vec![BlockMask::MAX; count])));
         }
         let slots = slots.into_iter().map(SlotNo::new).collect();

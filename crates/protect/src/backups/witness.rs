@@ -1,11 +1,8 @@
 //! Records what this node's readers and writers observe in the cluster's stored volumes.
 
-use super::{Backups, lines, listings};
+use super::{Backups, lines, listings, targets::CurrentTarget};
 use holdfast_backup::{Owner, Promotion, Root, Seen, Witness};
-use holdfast_cluster::{
-    Cluster,
-    runner::{Controller, Next, Schedule},
-};
+use holdfast_cluster::runner::{Controller, Next, Schedule};
 use holdfast_meta::{BackupCheck, BackupListing, Catalogue, TargetName, Volume};
 use holdfast_types::VolumeId;
 use parking_lot::Mutex;
@@ -82,74 +79,59 @@ fn needs_storing(seen: Seen, stored: Seen) -> bool {
         || Promotion::rank(seen.promotion) > Promotion::rank(stored.promotion)
 }
 
-/// The [`Witness`] of one target.
-pub(super) struct TargetWitness {
-    pub(super) cluster: Cluster,
-    pub(super) observations: Arc<Observations>,
-    pub(super) target: TargetName,
-    pub(super) url: String,
-}
-
-impl TargetWitness {
+impl CurrentTarget {
     /// Requests a check, unless this node has recently requested one.
     fn want_check(&self, id: VolumeId) {
-        let key = (self.target.clone(), id);
-        if let Entry::Vacant(recent) = self.observations.suspected.lock().entry(key.clone()) {
+        let (key, observations) = ((self.name.clone(), id), &self.targets.observations);
+        if let Entry::Vacant(recent) = observations.suspected.lock().entry(key.clone()) {
             recent.insert(BTreeSet::new());
-            self.observations.wanted.lock().entry(key).or_default();
+            observations.wanted.lock().entry(key).or_default();
         }
     }
 
     /// The catalogue's record, if a volume of this cluster writes to the stored volume.
     fn stored(&self, id: VolumeId) -> Option<Seen> {
-        writer_of(&self.cluster.catalogue(), &self.target, id).map(|it| stored(it, &self.target))
+        let catalogue = self.targets.cluster.catalogue();
+        writer_of(&catalogue, &self.name, id).map(|it| stored(it, &self.name))
     }
 }
 
-impl Witness for TargetWitness {
+impl Witness for CurrentTarget {
     fn seen(&self, id: VolumeId) -> Seen {
-        let own = self.observations.seen.lock().get(&(self.target.clone(), id)).cloned();
+        let own = self.targets.observations.seen.lock().get(&(self.name.clone(), id)).cloned();
         let own = own.filter(|(url, _)| *url == self.url).unwrap_or_default().1;
         self.stored(id).map(|stored| stored.merge(own)).unwrap_or_default()
     }
 
     fn saw(&self, id: VolumeId, seen: Seen) {
         let Some(stored) = self.stored(id).filter(|it| it.merge(seen) != *it) else { return };
-        let mut all = self.observations.seen.lock();
-        let own = all.entry((self.target.clone(), id)).or_default();
+        let mut all = self.targets.observations.seen.lock();
+        let own = all.entry((self.name.clone(), id)).or_default();
         *own = (self.url.clone(), if own.0 == self.url { own.1.merge(seen) } else { seen });
         if needs_storing(seen, stored) {
-            self.observations.has_news.notify_one();
+            self.targets.observations.has_news.notify_one();
         }
     }
 
     fn saw_root(&self, id: VolumeId, number: u64, root: &Root) {
-        let catalogue = self.cluster.catalogue();
-        let Some(volume) = writer_of(&catalogue, &self.target, id) else { return };
+        let catalogue = self.targets.cluster.catalogue();
+        let Some(volume) = writer_of(&catalogue, &self.name, id) else { return };
         // Readers avoid recorded damage, so they suspect nothing. The catalogue does not know of it
         // if another cluster recorded it, or if the catalogue was recovered from an older export.
-        if root.records_damage()
-            && volume
-                .backup_check(&self.target)
-                .is_none_or(|it| it.damage.1.is_none() && it.damage.0 < number)
-        {
+        let is_unaware = |it: &BackupCheck| it.damage.1.is_none() && it.damage.0 < number;
+        if root.records_damage() && volume.backup_check(&self.name).is_none_or(is_unaware) {
             self.want_check(id);
         }
-        let cluster = self.cluster.meta.cluster().unwrap_or_default();
-        let listing = listings::derive(
-            volume.backup_history(),
-            Owner { cluster, volume: volume.id },
-            id,
-            number,
-            root,
-        );
-        if !catalogue.derives_backup_reports() || !volume.is_new_listing(&self.target, listing) {
+        let cluster = self.targets.cluster.meta.cluster().unwrap_or_default();
+        let owner = Owner { cluster, volume: volume.id };
+        let listing = listings::derive(volume.backup_history(), owner, id, number, root);
+        if !catalogue.derives_backup_reports() || !volume.is_new_listing(&self.name, listing) {
             return;
         }
-        let (key, mut all) = ((self.target.clone(), id), self.observations.listings.lock());
+        let (key, mut all) = ((self.name.clone(), id), self.targets.observations.listings.lock());
         if all.get(&key).is_none_or(|(url, other)| *url != self.url || other.root <= number) {
             all.insert(key, (self.url.clone(), listing));
-            self.observations.has_news.notify_one();
+            self.targets.observations.has_news.notify_one();
         }
     }
 
@@ -157,10 +139,11 @@ impl Witness for TargetWitness {
         if self.stored(id).is_none() {
             return;
         }
-        let (key, mut all) = ((self.target.clone(), id), self.observations.suspected.lock());
+        let (key, observations) = ((self.name.clone(), id), &self.targets.observations);
+        let mut all = observations.suspected.lock();
         let recent = all.entry(key.clone()).or_default();
         if recent.len() < SUSPECTS_MAX && recent.insert(object.to_owned()) {
-            self.observations.wanted.lock().entry(key).or_default().insert(object.to_owned());
+            observations.wanted.lock().entry(key).or_default().insert(object.to_owned());
         }
     }
 }

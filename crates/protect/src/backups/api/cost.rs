@@ -1,10 +1,10 @@
 //! What a restore costs the trash (ADR 0105).
 
-use super::{Opened, stored::Stored};
+use super::{Opened, conflict, stored::Stored};
 use crate::backups::detached;
 use futures_util::future::join_all;
-use holdfast_api::types::{DisplacedVolume, ErrorBody, ErrorCode, Reason, RestoreVolume};
-use holdfast_backup::Point;
+use holdfast_api::types::{DisplacedVolume, ErrorBody, Reason, RestoreVolume};
+use holdfast_backup::{Point, Timeline};
 use holdfast_cluster::{
     Cluster, Scope,
     peer::{PeerQuery, PeerResponse, SpaceQuery, SpaceResponse},
@@ -40,20 +40,18 @@ impl Cost {
         (request, is_reserved): (&RestoreVolume, bool),
         new: &creation::Request,
     ) -> Result<Self, ErrorBody> {
-        let (context, cluster) = (opened.context, &opened.context.cluster);
-        let size_bytes = new.create.size_bytes;
-        let replicas =
-            match Box::pin(creation::rehearse(&context.cluster, &context.security, new)).await {
-                // A concurrent request has taken the name, which the creation examines.
-                Err(error) if error.reason == Reason::Exists => return Ok(Self::default()),
-                planned => planned.map(|it| [vec![it.volume.members], it.further].concat())?,
-            };
+        let (cluster, security) = (opened.cluster, &opened.backups.targets.security);
+        let replicas = match Box::pin(creation::rehearse(cluster, security, new)).await {
+            // A concurrent request has taken the name, which the creation examines.
+            Err(error) if error.reason == Reason::Exists => return Ok(Self::default()),
+            planned => planned.map(|it| [vec![it.volume.members], it.further].concat())?,
+        };
         let catalogue = cluster.catalogue();
         if catalogue.trash().next().is_none() {
             return Ok(Self::default());
         }
         let related: Vec<_> =
-            catalogue.trash().filter(|it| is_passed_over(opened, stored, request, it)).collect();
+            catalogue.trash().filter(|it| is_passed_over(stored, request, it)).collect();
         let compared: Vec<_> =
             related.iter().map(|it| has_later_changes(opened, stored, it)).collect();
         let newer = related.iter().zip(join_all(compared).await).filter(|it| it.1);
@@ -61,7 +59,7 @@ impl Cost {
 
         let scope = Scope::everything(replicas.iter().flatten().map(|it| it.node));
         let spaces = by_drive(cluster.disk_space(&scope).await);
-        let limits = context.cluster.rules.fill_limits;
+        let limits = cluster.rules.fill_limits;
         let describe = |Displaced { volume, is_last_copy }| DisplacedVolume {
             name: volume.name.to_string(),
             id: volume.id.to_string(),
@@ -75,12 +73,7 @@ impl Cost {
         };
         let mut displaced = forecast(point.data_bytes());
         if is_reserved {
-            // The volume returns thin if its reservation would cost the last copy of later changes.
-            let mut reserved = forecast(size_bytes);
-            reserved.retain(|it| !(it.is_last_copy && newer.contains(&it.volume.id)));
-            displaced.retain(|it| reserved.iter().all(|other| other.volume.id != it.volume.id));
-            displaced.extend(reserved);
-            displaced.sort_by_key(|it| it.volume.trash_entry().map(|entry| entry.number));
+            add_reserved(&mut displaced, forecast(new.create.size_bytes), &newer);
         }
         Ok(Self { displaced: displaced.into_iter().map(describe).collect(), newer })
     }
@@ -104,18 +97,29 @@ impl Cost {
              may have changes that no backup has",
             lost.name, lost.id
         );
-        let stay = catalogue
-            .trash()
-            .find(|it| it.id.to_string() == lost.id)
-            .and_then(Volume::stay_in_trash);
+        let volume = catalogue.trash().find(|it| it.id.to_string() == lost.id);
+        let stay = volume.and_then(Volume::stay_in_trash);
         let remedy = format!(
             "bring that volume back (`{}`), add space, or give its changes up with \
              --accept-data-loss or `{}`",
             advice::undelete(&lost.id),
             advice::purge(&lost.id, &stay)
         );
-        Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::WouldLoseData))
+        Err(conflict(message, remedy).because(Reason::WouldLoseData))
     }
+}
+
+/// Adds the volumes that a reservation displaces. The restored volume returns thin if its reservation
+/// would cost the last copy of later changes.
+fn add_reserved<'a>(
+    all: &mut Vec<Displaced<'a>>,
+    mut reserved: Vec<Displaced<'a>>,
+    newer: &BTreeSet<VolumeId>,
+) {
+    reserved.retain(|it| !(it.is_last_copy && newer.contains(&it.volume.id)));
+    all.retain(|it| reserved.iter().all(|other| other.volume.id != it.volume.id));
+    all.extend(reserved);
+    all.sort_by_key(|it| it.volume.trash_entry().map(|entry| entry.number));
 }
 
 /// The voters of `volumes` that do not answer, or are not intact.
@@ -130,64 +134,49 @@ async fn silent_voters(cluster: &Cluster, volumes: &[&Volume]) -> BTreeSet<Repli
 
 /// Whether the trash has a volume for whose sake [`Cost::accept`] may refuse the request.
 pub(super) fn may_be_refused(
-    opened: &Opened<'_>,
+    catalogue: &Catalogue,
     stored: &Stored,
-    request: &RestoreVolume,
+    asked: &RestoreVolume,
 ) -> bool {
-    let catalogue = opened.context.cluster.catalogue();
-    !request.accept_data_loss
-        && catalogue.trash().any(|it| is_passed_over(opened, stored, request, it))
+    !asked.accept_data_loss && catalogue.trash().any(|it| is_passed_over(stored, asked, it))
 }
 
-fn is_passed_over(
-    opened: &Opened<'_>,
-    stored: &Stored,
-    request: &RestoreVolume,
-    volume: &Volume,
-) -> bool {
-    is_related(opened, stored, volume)
+fn is_passed_over(stored: &Stored, request: &RestoreVolume, volume: &Volume) -> bool {
+    is_related(stored, volume)
         || request.name.as_deref() == Some(volume.name.as_str())
         || request.keep_deleted.contains(&volume.id.to_string())
 }
 
 /// Whether a volume in the trash is the source of `stored`, or has its name.
-pub(super) fn is_related(opened: &Opened<'_>, stored: &Stored, volume: &Volume) -> bool {
-    volume.name.as_str() == stored.name() || volume.repository(&opened.name) == stored.timeline.id()
+pub(super) fn is_related(stored: &Stored, volume: &Volume) -> bool {
+    volume.name.as_str() == stored.name()
+        || volume.repository(&stored.target) == stored.timeline.id()
 }
 
 /// Whether a volume in the trash may have data that its target lacks. Any doubt counts as a change.
 async fn has_later_changes(opened: &Opened<'_>, stored: &Stored, volume: &Volume) -> bool {
-    let (cluster, id) = (&opened.context.cluster, volume.repository(&opened.name));
+    let (cluster, id) = (opened.cluster, volume.repository(&opened.name));
     let other = match id == stored.timeline.id() {
         true => None,
         false => opened.find(&id.to_string(), |_| true).await.ok(),
     };
-    let timeline = &other.as_ref().unwrap_or(stored).timeline;
-    let is_own = other.is_some() || id == stored.timeline.id();
-    if is_own && detached::is_shipped(volume, timeline) {
+    let own =
+        other.as_ref().or((id == stored.timeline.id()).then_some(stored)).map(|it| &it.timeline);
+    if own.is_some_and(|it| detached::is_shipped(volume, it)) {
         return false;
     }
-    // The volume's own data is what it does not share with its newest snapshot.
-    let catalogue = cluster.catalogue();
-    let is_stored = |snapshot| {
-        is_own
-            && timeline
-                .root
-                .listed()
-                .iter()
-                .any(|it| it.snapshot == snapshot && !timeline.root.is_damaged(it))
-    };
-    let has_stored_base = match newest_snapshot(&catalogue, volume) {
-        Some(snapshot) => is_stored(snapshot),
-        None => volume.origin.is_none(),
-    };
     let compared: Vec<_> = volume.stripes().map(|it| has_no_own_data(cluster, it)).collect();
-    !has_stored_base || join_all(compared).await.contains(&false)
+    !has_stored_base(&cluster.catalogue(), volume, own) || join_all(compared).await.contains(&false)
 }
 
-fn newest_snapshot(catalogue: &Catalogue, volume: &Volume) -> Option<holdfast_types::SnapshotId> {
+/// Whether the volume's `own` stored volume has its newest snapshot. The volume's own data is what it
+/// does not share with that snapshot.
+fn has_stored_base(catalogue: &Catalogue, volume: &Volume, own: Option<&Timeline>) -> bool {
     let all = catalogue.snapshots_of(volume.id).map(|it| (it.lsn().is_none(), it.lsn(), it.id));
-    all.max().map(|(.., id)| id)
+    let Some((.., newest)) = all.max() else { return volume.origin.is_none() };
+    own.is_some_and(|Timeline { root, .. }| {
+        root.listed().iter().any(|it| it.snapshot == newest && !root.is_damaged(it))
+    })
 }
 
 /// Whether a majority of the voters has applied its whole log, and holds no data beyond its snapshots.

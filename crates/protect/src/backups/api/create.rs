@@ -18,14 +18,14 @@ pub async fn create(
     expect: &Expect,
     create: CreateBackup,
 ) -> Result<Vec<BackupStatus>, ErrorBody> {
-    let context = opened.context;
+    let Opened { backups, cluster, .. } = opened;
     opened.writable()?;
     // Another copy's backup of the same name must not pass for this one.
-    for volume in plan::sources(&context.cluster.catalogue(), &create)?.0 {
-        context.compare_lines(volume.id, &opened.name).await.map_err(failed)?;
+    for volume in plan::sources(&cluster.catalogue(), &create)?.0 {
+        backups.compare_lines(volume.id, &opened.name).await.map_err(failed)?;
     }
-    let (mut volumes, snapshots) = plan::sources(&context.cluster.catalogue(), &create)?;
-    volumes.iter().try_for_each(|it| preconditions::check(&context.cluster, it, expect))?;
+    let (mut volumes, snapshots) = plan::sources(&cluster.catalogue(), &create)?;
+    volumes.iter().try_for_each(|it| preconditions::check(cluster, it, expect))?;
     if create.fork {
         for volume in &mut volumes {
             fork(opened, volume).await?;
@@ -42,20 +42,16 @@ pub async fn create(
         }
         None => unused_name(opened, &volumes).await?,
     };
-    let request = BackupRequest {
-        target: opened.name.clone(),
-        name,
-        kind: BackupKind::Manual,
-        full: create.full,
-    };
+    let (target, kind) = (opened.name.clone(), BackupKind::Manual);
+    let request = BackupRequest { target, name, kind, full: create.full };
     let started = if snapshots.is_empty() {
         let ids = Vec::from_iter(volumes.iter().map(|it| it.id));
-        start::from_volumes(&context.cluster, &ids, &request).await
+        start::from_volumes(cluster, &ids, &request).await
     } else {
         let ids = Vec::from_iter(snapshots.iter().map(|it| it.id));
-        start::from_snapshots(&context.cluster, &ids, &request).await
+        start::from_snapshots(cluster, &ids, &request).await
     };
-    started.map_err(|error| snapshots::api::failed(&context.cluster, error))?;
+    started.map_err(|error| snapshots::api::failed(cluster, error))?;
     Ok(existing(opened, &volumes, &request.name).await?.into_iter().flatten().collect())
 }
 
@@ -73,25 +69,18 @@ async fn unused_name(opened: &Opened<'_>, volumes: &[Volume]) -> Result<Snapshot
 
 /// Switches the volume to a new stored volume if its current stored volume has another owner.
 async fn fork(opened: &Opened<'_>, volume: &mut Volume) -> Result<(), ErrorBody> {
-    let (node, target) = (opened.context, &opened.name);
-    let root = opened.target.repository(volume.repository(target)).root().await.map_err(failed)?;
-    if root.check_owner(node.owner(volume.id)).is_ok() {
+    let (backups, target) = (opened.backups, opened.name.clone());
+    let root = opened.target.repository(volume.repository(&target)).root().await.map_err(failed)?;
+    if root.check_owner(backups.owner(volume.id)).is_ok() {
         return Ok(());
     }
-    errors::require_level(&node.cluster, FeatureLevel::V6).await?;
-    let repository = VolumeId::random();
-    let relink = BackupChange::Relink {
-        volume: volume.id,
-        target: target.clone(),
-        repository,
-        keep_s: None,
-    };
-    propose(node, relink).await?;
-    volume.backups.repositories.insert(target.clone(), repository);
-    node.cluster.events.record(format!(
-        "volume {}: its backups in {target} continue in the new stored volume {repository}",
-        volume.name
-    ));
+    errors::require_level(opened.cluster, FeatureLevel::V6).await?;
+    let (repository, keep_s) = (VolumeId::random(), None);
+    let what = format!("its backups in {target} continue in the new stored volume {repository}");
+    propose(backups, BackupChange::Relink { volume: volume.id, target, repository, keep_s })
+        .await?;
+    volume.backups.repositories.insert(opened.name.clone(), repository);
+    backups.note(&volume.name, what);
     Ok(())
 }
 
@@ -101,21 +90,19 @@ async fn existing(
     volumes: &[Volume],
     name: &SnapshotName,
 ) -> Result<Vec<Option<BackupStatus>>, ErrorBody> {
-    let (catalogue, mut found) = (opened.context.cluster.catalogue(), Vec::new());
+    let (catalogue, mut found) = (opened.cluster.catalogue(), Vec::new());
     for volume in volumes {
         let id = volume.repository(&opened.name);
-        let status = match stored::running(&catalogue, &opened.name, &id.to_string(), name.as_str())
-        {
+        let running = stored::running(&catalogue, &opened.name, &id.to_string(), name.as_str());
+        found.push(match running {
             Some(running) => Some(running.status),
             None => {
                 let stored = opened.read(id).await.map_err(failed)?;
                 let root = &stored.timeline.root;
-                root.check_owner(opened.context.owner(volume.id)).map_err(failed)?;
-                root.backup(name.as_str())
-                    .map(|backup| stored::describe(&opened.name, &stored, backup))
+                root.check_owner(opened.backups.owner(volume.id)).map_err(failed)?;
+                root.backup(name.as_str()).map(|backup| stored.describe(backup))
             }
-        };
-        found.push(status);
+        });
     }
     Ok(found)
 }

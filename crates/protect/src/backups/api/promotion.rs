@@ -3,14 +3,18 @@
 
 mod plan;
 
-use super::{failed, lines, open, propose, rejected, transfers};
+use super::{conflict, failed, lines, open, propose, rejected, transfers};
 use crate::{
-    backups::Backups,
+    backups::{
+        Backups,
+        inflow::plan::{is_released, wants_promotion},
+    },
     schedules::api::missing::{FormerSettings, SET_AGAIN},
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, PromoteStandby, Promotion, ResolveVolume};
 use holdfast_backup::Held;
 use holdfast_cluster::{
+    Cluster,
     api::{errors, preconditions},
     peer::{BackupQuery, TransferReport, TransferRole},
     runner::Retry,
@@ -27,25 +31,25 @@ const TARGET_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub async fn promote(
-    node: &Backups,
+    backups: &Backups,
     name: &str,
     expect: &Expect,
     PromoteStandby { dry_run, accept_data_loss }: PromoteStandby,
 ) -> Result<Promotion, ErrorBody> {
-    let volume = preconditions::require(&node.cluster, name, expect).await?;
-    let Some(inflow @ Inflow { stage: InflowStage::Standby { promote: is_requested, .. }, .. }) =
-        volume.inflow()
+    let cluster = &backups.cluster;
+    let volume = preconditions::require(cluster, name, expect).await?;
+    let Some(inflow) = volume.inflow().filter(|it| matches!(it.stage, InflowStage::Standby { .. }))
     else {
-        return Err(rejected(&node.cluster, BackupRejection::NoStandby(volume.name)));
+        return Err(rejected(cluster, BackupRejection::NoStandby(volume.name)));
     };
-    let standby = Standby { node, volume: &volume, inflow };
-    let request = Request { dry_run, accept_data_loss, is_repeated: *is_requested };
+    let standby = Standby { backups, cluster, volume: &volume, inflow };
+    let request = Request { dry_run, accept_data_loss, is_repeated: wants_promotion(&volume) };
     let unusable = match standby.catch_up(request.patience()).await {
         Err(error) => error,
         Ok(found) => match plan::with_target(name, request, found)? {
             Plan::Predict(prediction) => return Ok(prediction),
             Plan::TakeOver(former) => {
-                propose(node, BackupChange::Promote(volume.id)).await?;
+                propose(backups, BackupChange::Promote(volume.id)).await?;
                 match standby.wait().await {
                     Ok(()) => return standby.result(&former).await,
                     Err(error) if accept_data_loss => error,
@@ -58,15 +62,16 @@ pub async fn promote(
     if let Some(prediction) = plan::without_target(name, request, copied, unusable.message)? {
         return Ok(prediction);
     }
-    errors::require_level(&node.cluster, FeatureLevel::V6).await?;
-    let (from, to) = (errors::volume(&node.cluster, name)?.inflow_guard(), InflowGuard::Released);
-    propose(node, BackupChange::SetGuard { volume: volume.id, from, to }).await?;
+    errors::require_level(cluster, FeatureLevel::V6).await?;
+    let (from, to) = (errors::volume(cluster, name)?.inflow_guard(), InflowGuard::Released);
+    propose(backups, BackupChange::SetGuard { volume: volume.id, from, to }).await?;
     standby.wait().await?;
     standby.result(&FormerSettings::default()).await
 }
 
 struct Standby<'a> {
-    node: &'a Backups,
+    backups: &'a Backups,
+    cluster: &'a Cluster,
     /// The record at the start of the request.
     volume: &'a Volume,
     inflow: &'a Inflow,
@@ -78,12 +83,12 @@ impl Standby<'_> {
     }
 
     async fn ask(&self, query: BackupQuery) -> Option<TransferReport> {
-        let volume = self.node.cluster.volume(self.volume.id)?;
-        transfers::report(&self.node.cluster, &volume, TransferRole::Inflow, query).await
+        let volume = self.cluster.volume(self.volume.id)?;
+        transfers::report(self.cluster, &volume, TransferRole::Inflow, query).await
     }
 
     fn recorded(&self) -> Option<Held> {
-        let volume = self.node.cluster.volume(self.volume.id)?;
+        let volume = self.cluster.volume(self.volume.id)?;
         let InflowStage::Standby { position, .. } = &volume.inflow()?.stage else { return None };
         Some(Held::parse(position))
     }
@@ -97,7 +102,7 @@ impl Standby<'_> {
     async fn stored(&self) -> Result<Stored, ErrorBody> {
         // The timeout covers one request. A large repository takes longer to read, but is not lost.
         let reach = async {
-            let opened = open(self.node, self.inflow.target.as_str()).await?;
+            let opened = open(self.backups, self.inflow.target.as_str()).await?;
             opened.writable()?;
             opened.target.check().await.map(|()| opened).map_err(failed)
         };
@@ -112,7 +117,7 @@ impl Standby<'_> {
     async fn assess(&self) -> Result<Assessment, ErrorBody> {
         let (copied, stored) = (self.copied().await, self.stored().await?);
         let latest = stored.timeline.latest().await.map_err(failed)?;
-        let level = self.node.cluster.catalogue().feature_level();
+        let level = self.cluster.catalogue().feature_level();
         Ok(plan::assess(&copied, &stored, &latest, (&self.inflow.target, level)))
     }
 
@@ -140,12 +145,9 @@ impl Standby<'_> {
     async fn wait(&self) -> Result<(), ErrorBody> {
         let (mut stall, mut retry) = (Stall::new(), Retry::every(POLL_INTERVAL));
         while retry.next().await
-            && let Some(volume) =
-                self.node.cluster.volume(self.volume.id).filter(Volume::is_standby)
+            && let Some(volume) = self.cluster.volume(self.volume.id).filter(Volume::is_standby)
         {
-            let stage = volume.inflow().map(|it| &it.stage);
-            let is_requested = matches!(stage, Some(InflowStage::Standby { promote: true, .. }))
-                || volume.inflow_guard() == InflowGuard::Released;
+            let is_requested = wants_promotion(&volume) || is_released(&volume);
             let mut report = self.report().await;
             if let Some(report) = report.as_mut().filter(|_| !is_requested) {
                 report.error = Some("the request was withdrawn".to_owned());
@@ -158,18 +160,18 @@ impl Standby<'_> {
     }
 
     async fn result(&self, former: &FormerSettings) -> Result<Promotion, ErrorBody> {
-        let volume = errors::volume(&self.node.cluster, self.volume.name.as_str())?;
+        let volume = errors::volume(self.cluster, self.volume.name.as_str())?;
         let has_taken_over = volume.repository(&self.inflow.target) == self.inflow.repository;
         let stored = if has_taken_over { self.stored().await.ok() } else { None };
-        let mut result =
-            plan::result(volume.backups.copied.as_ref().map(|it| it.time_ms), stored.as_ref());
+        let held_ms = volume.backups.copied.as_ref().map(|it| it.time_ms);
+        let mut result = plan::result(held_ms, stored.as_ref());
         if !has_taken_over {
             result.summary += &format!(
                 ". It has not taken its backups over, so the old cluster can still write to them, \
                  and this volume needs backups and protection of its own; {SET_AGAIN}"
             );
         }
-        let missing = former.missing(&self.node.cluster.catalogue(), &volume);
+        let missing = former.missing(&self.cluster.catalogue(), &volume);
         result.summary.extend(missing.map(|it| format!("; {it}")));
         Ok(result)
     }
@@ -196,24 +198,22 @@ impl Stall {
 }
 
 pub async fn resolve(
-    node: &Backups,
+    backups: &Backups,
     name: &str,
     expect: &Expect,
     resolve: ResolveVolume,
 ) -> Result<(), ErrorBody> {
-    let (volume, from) =
-        (preconditions::require(&node.cluster, name, expect).await?, InflowGuard::Doubtful);
+    let volume = preconditions::require(&backups.cluster, name, expect).await?;
+    let from = InflowGuard::Doubtful;
     if volume.inflow_guard() != from {
         let message = format!("volume {name} has no restore or standby that waits for a decision");
-        return Err(ErrorBody::new(ErrorCode::Conflict, message, "see `holdfast backup status`"));
+        return Err(conflict(message, "see `holdfast backup status`"));
     }
     let (to, what) = match resolve.ended {
         true => (InflowGuard::Marked, "had ended"),
         false => (InflowGuard::Unmarked, "continues"),
     };
-    propose(node, BackupChange::SetGuard { volume: volume.id, from, to }).await?;
-    node.cluster
-        .events
-        .record(format!("volume {name}: an operator has decided that its copy {what}"));
+    propose(backups, BackupChange::SetGuard { volume: volume.id, from, to }).await?;
+    backups.note(name, format!("an operator has decided that its copy {what}"));
     Ok(())
 }

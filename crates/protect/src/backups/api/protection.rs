@@ -17,42 +17,36 @@ use tokio::time::timeout;
 const READ_MAX: Duration = Duration::from_secs(6);
 
 pub async fn protect(
-    context: &Backups,
+    backups: &Backups,
     name: &str,
     expect: &Expect,
     wanted: Option<ProtectVolume>,
 ) -> Result<(), ErrorBody> {
-    let volume = preconditions::volume(&context.cluster, name, expect).await?;
+    let volume = preconditions::volume(&backups.cluster, name, expect).await?;
     let mut protection = None;
     if let Some(ProtectVolume { target, keep_s }) = wanted {
-        let opened = open(context, &target).await?;
-        let root = opened
-            .target
-            .repository(volume.repository(&opened.name))
-            .root()
-            .await
-            .map_err(failed)?;
+        let opened = open(backups, &target).await?;
+        let repository = opened.target.repository(volume.repository(&opened.name));
+        let root = repository.root().await.map_err(failed)?;
         if !volume.is_standby() {
-            root.check_owner(context.owner(volume.id)).map_err(failed)?;
+            root.check_owner(backups.owner(volume.id)).map_err(failed)?;
         }
         protection = Some((opened.name, keep_s));
     }
     let plan::Consequences { notes, event } = plan::change(&volume, protection.as_ref());
     let command = Command::Backup(BackupChange::Protect { volume: volume.id, protection });
-    preconditions::propose(&context.cluster, &volume, expect, command).await?;
+    preconditions::propose(&backups.cluster, &volume, expect, command).await?;
     for (target, keep_s) in notes {
         // If this fails, the leader stores the settings when the target is back.
-        let _ = timeout(READ_MAX / 2, note_protection(context, &volume, &target, keep_s)).await;
+        let _ = timeout(READ_MAX / 2, note_protection(backups, &volume, &target, keep_s)).await;
     }
-    event
-        .into_iter()
-        .for_each(|event| context.cluster.events.record(format!("volume {name}: {event}")));
+    event.into_iter().for_each(|event| backups.note(name, event));
     Ok(())
 }
 
-pub async fn status(context: &Backups, name: &str) -> Result<ProtectionStatus, ErrorBody> {
-    context.cluster.latest_catalogue().await;
-    let volume = errors::volume(&context.cluster, name)?;
+pub async fn status(backups: &Backups, name: &str) -> Result<ProtectionStatus, ErrorBody> {
+    backups.cluster.latest_catalogue().await;
+    let volume = errors::volume(&backups.cluster, name)?;
     let Some(protection) = &volume.backups.protection else {
         let (message, remedy) =
             (format!("volume {name} is not protected"), "see `holdfast volume protect`");
@@ -61,21 +55,16 @@ pub async fn status(context: &Backups, name: &str) -> Result<ProtectionStatus, E
     let (mut has_changed, mut other_lines) =
         (false, volume.other_lines(&protection.target).to_vec());
     let read = async {
-        let compared = context.compare_lines(volume.id, &protection.target).await?;
+        let compared = backups.compare_lines(volume.id, &protection.target).await?;
         (has_changed, other_lines) = (compared.has_changed, compared.other_lines);
-        let target = context.targets.open(&protection.target).await?;
-        target.repository(volume.repository(&protection.target)).line().await
+        backups.repository(&volume, &protection.target).await?.line().await
     };
-    let report = transfers::report(
-        &context.cluster,
-        &volume,
-        TransferRole::Shipper,
-        BackupQuery::Transfers(Some(volume.id)),
-    );
+    let query = BackupQuery::Transfers(Some(volume.id));
+    let report = transfers::report(&backups.cluster, &volume, TransferRole::Shipper, query);
     let (report, timeline) = tokio::join!(report, timeout(READ_MAX, read));
     let timeline = timeline.map_err(|_| format!("target {} does not answer", protection.target));
     let timeline = timeline.and_then(|read| read.map_err(|error| error.to_string()));
-    let owner = context.owner(volume.id);
+    let owner = backups.owner(volume.id);
     let facts = plan::Facts { report, timeline, owner, has_changed, other_lines };
-    Ok(plan::status(&context.cluster.catalogue(), &volume, protection, facts))
+    Ok(plan::status(&backups.cluster.catalogue(), &volume, protection, facts))
 }

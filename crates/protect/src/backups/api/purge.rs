@@ -10,7 +10,7 @@ pub async fn purge(
     opened: &Opened<'_>,
     purge: PurgeStoredVolume,
 ) -> Result<StoredVolume, ErrorBody> {
-    let Opened { context, name, target } = opened;
+    let Opened { backups, cluster, name, target } = opened;
     opened.writable()?;
     let Ok(id) = purge.id.parse::<VolumeId>() else {
         let found = stored::list(opened, Some(purge.id.clone())).await?;
@@ -20,21 +20,20 @@ pub async fn purge(
         return Err(invalid(format!("give the stored volume's id instead of a name{ids}")));
     };
     let timeline = opened.read(id).await.map_err(failed)?.timeline;
-    let owner =
-        timeline.root.owner.ok_or_else(|| stored::not_found(name, &format!("volume {id}")))?;
+    timeline.root.owner.ok_or_else(|| stored::not_found(name, &format!("volume {id}")))?;
     let described = stored::stored_volume(name.as_str(), id, Ok(&timeline));
     let what = format!("stored volume {} ({id})", described.settings.name);
-    let own_volume = (owner == context.owner(owner.volume)).then_some(owner.volume);
+    let own_volume = backups.own_volume(&timeline.root);
     let facts = plan::Facts { id, target: name, cluster: &described.owner, own_volume };
     let refused = |refusal: plan::Refusal| refusal.into_error(&what);
-    plan::check_unused(&context.cluster.catalogue(), &facts, &purge).map_err(refused)?;
+    plan::check_unused(&cluster.catalogue(), &facts, &purge).map_err(refused)?;
     if !purge.force {
         let now_ms = target.with_half_reserve().confirmed_ms().await.map_err(failed)?;
         plan::check_abandoned(now_ms.saturating_sub(timeline.last_written_ms()))
             .map_err(refused)?;
     }
     target.with_half_reserve().repository(id).purge(&timeline).await.map_err(failed)?;
-    context.record_listing(name, id).await;
-    context.cluster.events.record(format!("backup target {name}: {what} was purged"));
+    backups.record_listing(name, id).await;
+    cluster.events.record(format!("backup target {name}: {what} was purged"));
     Ok(described)
 }

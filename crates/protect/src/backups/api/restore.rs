@@ -19,13 +19,13 @@ use holdfast_backup::Point;
 use holdfast_cluster::api::errors;
 use holdfast_local::clock::{compact_time, format_time, now_ms, now_s};
 use holdfast_meta::{
-    BackupChange, Command, CopiedState, InflowGuard, InflowStage, InitialSetting, SnapshotLabel,
-    Volume, VolumeName,
+    BackupChange, Catalogue, Command, CopiedState, InflowGuard, InflowStage, InitialSetting,
+    SnapshotLabel, Volume, VolumeName,
 };
 use holdfast_types::VolumeId;
 use holdfast_volumes::{
     creation::{self, Request, both},
-    provisioning,
+    provisioning, settings,
 };
 use plan::{Facts, Reservation, Step};
 use std::{collections::BTreeSet, time::Duration};
@@ -54,17 +54,15 @@ pub async fn restore(
 ) -> Result<(String, Option<String>, FormerSettings), ErrorBody> {
     let planned = Box::pin(observe_and_plan(opened, &request, false)).await?;
     let Planned { name, stored, preview, .. } = &planned;
-    let catalogue = opened.context.cluster.catalogue();
+    let (cluster, catalogue) = (opened.cluster, opened.cluster.catalogue());
     let deleted =
         catalogue.trash().find(|it| it.repository(&opened.name) == stored.repository.id());
     let former = FormerSettings::stored(&opened.name, &stored_settings(&stored.timeline.root))
         .with_trashed(deleted);
     let notice = match &planned.step {
         Step::Follows { lacking } | Step::Repeated { lacking, .. } => {
-            let cluster = &opened.context.cluster;
             let held = errors::volume(cluster, name.as_str())?;
-            holdfast_volumes::settings::apply(cluster, &held, &Expect::default(), lacking.clone())
-                .await?;
+            settings::apply(cluster, &held, &Expect::default(), lacking.clone()).await?;
             preview.notice.clone()
         }
         Step::Demote { volume, commands } => {
@@ -90,7 +88,7 @@ async fn observe_and_plan(
     request: &RestoreVolume,
     is_dry_run: bool,
 ) -> Result<Planned, ErrorBody> {
-    let cluster = &opened.context.cluster;
+    let cluster = opened.cluster;
     plan::check(request, is_dry_run, now_ms()).map_err(|it| it.answer(cluster))?;
     let (stored, doubts) = source::choose(opened, request).await?;
     let point = source::point(opened, &stored, request).await?;
@@ -116,7 +114,7 @@ async fn observe_and_plan(
                 let later = both(lacks_changes(opened, &stored, &point), in_trash(opened, &stored));
                 preview.notice = both(later, preview.notice);
             }
-            if is_dry_run || cost::may_be_refused(opened, &stored, request) {
+            if is_dry_run || cost::may_be_refused(&cluster.catalogue(), &stored, request) {
                 let is_reserved = *reservation == Reservation::Afterwards;
                 let cost = Cost::of(opened, (&stored, &point), (request, is_reserved), new).await?;
                 spared = cost.accept(&cluster.catalogue(), request)?;
@@ -130,11 +128,11 @@ async fn observe_and_plan(
 
 fn facts<'a>(
     opened: &Opened<'_>,
-    catalogue: &'a holdfast_meta::Catalogue,
+    catalogue: &'a Catalogue,
     request: &RestoreVolume,
     (stored, point): (&Stored, &Point),
 ) -> Result<Facts<'a>, ErrorBody> {
-    let (context, root) = (opened.context, &stored.timeline.root);
+    let (backups, root) = (opened.backups, &stored.timeline.root);
     let settings = stored_settings(root);
     let name: VolumeName = errors::parse(request.name.as_ref().unwrap_or(&settings.name))?;
     let copied = catalogue.by_name(&name).and_then(copied_state);
@@ -142,11 +140,11 @@ fn facts<'a>(
         catalogue,
         target: opened.name.clone(),
         repository: stored.repository.id(),
-        primary: root.owner.filter(|it| *it == context.owner(it.volume)).map(|it| it.volume),
+        primary: backups.own_volume(root),
         point: serde_json::json!(point).to_string(),
         size_bytes: point.size_bytes,
         has_same_data: copied.map(|it| point.has_data(it.backup, it.replayed_lsn)),
-        schedules: restored::settings(&context.cluster, name.as_str(), &opened.name, &settings),
+        schedules: restored::settings(&backups.cluster, name.as_str(), &opened.name, &settings),
         stored: settings,
         name,
     })
@@ -173,26 +171,25 @@ async fn create(
     request: &Request,
     (reservation, is_standby): (Reservation, bool),
 ) -> Result<Option<String>, ErrorBody> {
-    let (context, name) = (opened.context, name.as_str());
-    let as_of = Stamp::now(context);
-    let created = creation::create_from(&context.cluster, &context.security, request).await?;
+    let (backups, cluster, name) = (opened.backups, opened.cluster, name.as_str());
+    let as_of = Stamp::now(backups);
+    let created = creation::create_from(cluster, &backups.targets.security, request).await?;
     wait_for_marker(opened, name).await;
     let thin = match reservation {
         Reservation::None => None,
         Reservation::Afterwards => {
-            Box::pin(provisioning::reserve_restored(&context.cluster, name, spared.clone())).await
+            Box::pin(provisioning::reserve_restored(cluster, name, spared.clone())).await
         }
         Reservation::Dropped => {
             Some("unlike its source, the standby has no reserved space".to_owned())
         }
     };
-    let source = stored_settings(&stored.timeline.root).name;
-    let state = format!("{source} ({}) in {}", preview.source, opened.name);
+    let state = format!("{} ({}) in {}", stored.name(), preview.source, opened.name);
     let what = match is_standby {
         true => format!("follows {state} as a standby"),
         false => format!("restoring {state} as of {}", format_time(preview.time_ms)),
     };
-    context.cluster.events.record(format!("volume {name}: {what}"));
+    backups.note(name, &what);
     let unrecorded = match is_standby {
         true => None,
         false => record_succession(opened, stored, name, &as_of).await,
@@ -207,25 +204,21 @@ async fn demote(
     volume: VolumeId,
     commands: &[Command],
 ) -> Result<String, ErrorBody> {
-    let cluster = &opened.context.cluster;
+    let cluster = opened.cluster;
     let level = cluster.meta.feature_level();
     let commands = Vec::from_iter(commands.iter().flat_map(|it| it.clone().lower(level)));
-    errors::require_level(
-        cluster,
-        commands.iter().map(Command::minimum_level).fold(level, Ord::max),
-    )
-    .await?;
+    let needed = commands.iter().map(Command::minimum_level).fold(level, Ord::max);
+    errors::require_level(cluster, needed).await?;
     let snapshot = format!("before-standby-{}", compact_time(now_s()).unwrap_or_default());
     let label = SnapshotLabel { name: Some(errors::parse(&snapshot)?), ..SnapshotLabel::default() };
-    take_snapshot(cluster, &[volume], &label)
-        .await
-        .map_err(|it| snapshots::api::failed(cluster, it))?;
+    let taken = take_snapshot(cluster, &[volume], &label).await;
+    taken.map_err(|it| snapshots::api::failed(cluster, it))?;
     let (target, repository) = (opened.name.clone(), stored.repository.id());
-    propose(opened.context, BackupChange::Demote { volume, target, repository }).await?;
+    propose(opened.backups, BackupChange::Demote { volume, target, repository }).await?;
     wait_for_marker(opened, name.as_str()).await;
     let notice =
         format!("is a standby now, and snapshot {name}@{snapshot} keeps its previous contents");
-    cluster.events.record(format!("volume {name}: {notice}"));
+    opened.backups.note(name, &notice);
     for command in commands {
         cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
     }
@@ -245,7 +238,7 @@ async fn record_succession(
         return None;
     }
     let note =
-        note_restored(opened.context, &stored.repository, &stored.timeline.root, name, as_of);
+        note_restored(opened.backups, &stored.repository, &stored.timeline.root, name, as_of);
     let is_noted = matches!(timeout(SUCCESSION_MAX, note).await, Ok(Ok(())));
     (!is_noted).then(|| {
         format!("the target has not recorded which volume is now named {name}; back it up soon")
@@ -254,15 +247,15 @@ async fn record_succession(
 
 /// A warning, if the trash has the source or a volume of its name. It names the last one deleted.
 fn in_trash(opened: &Opened<'_>, stored: &Stored) -> Option<String> {
-    let catalogue = opened.context.cluster.catalogue();
-    let last = catalogue.trash().filter(|it| cost::is_related(opened, stored, it)).last()?;
+    let catalogue = opened.cluster.catalogue();
+    let last = catalogue.trash().filter(|it| cost::is_related(stored, it)).last()?;
     let id = last.id.to_string();
     Some(DeletedVolume::restore_warning(last.name.as_str(), &id, "holdfast volume undelete"))
 }
 
 /// A warning, if the source is known to have changed after the target's newest restorable state.
 fn lacks_changes(opened: &Opened<'_>, stored: &Stored, latest: &Point) -> Option<String> {
-    let (catalogue, timeline) = (opened.context.cluster.catalogue(), &stored.timeline);
+    let (catalogue, timeline) = (opened.cluster.catalogue(), &stored.timeline);
     let is_behind = |it: &Volume| {
         it.backups.protection.as_ref().is_some_and(|protection| {
             let is_unshipped = it.attached.is_none() && !detached::is_shipped(it, timeline);
@@ -280,7 +273,7 @@ fn lacks_changes(opened: &Opened<'_>, stored: &Stored, latest: &Point) -> Option
 async fn wait_for_marker(opened: &Opened<'_>, name: &str) {
     let is_waiting =
         |it: &Volume| it.inflow().is_some() && it.inflow_guard() == InflowGuard::Unmarked;
-    let mut catalogues = opened.context.cluster.meta.catalogue();
+    let mut catalogues = opened.cluster.meta.catalogue();
     let marked = catalogues
         .wait_for(|it| !it.marks_inflows() || !it.find_volume(name).is_some_and(is_waiting));
     let _ = timeout(MARKER_MAX, marked).await;

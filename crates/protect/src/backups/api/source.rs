@@ -1,18 +1,21 @@
 //! Chooses the stored volume and the state that a restore means.
 
 use super::{
-    Opened, failed, lines,
+    Opened, conflict, failed, lines,
     stored::{self, Stored},
     transfers,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason, RestoreVolume, StoredVolume};
 use holdfast_backup::{Point, Timeline, is_future};
-use holdfast_cluster::peer::{BackupQuery, TransferRole};
+use holdfast_cluster::{
+    peer::{BackupQuery, TransferRole},
+    runner::Retry,
+};
 use holdfast_local::clock::{format_time, now_ms};
 use holdfast_meta::Volume;
 use holdfast_volumes::creation;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// How long a restore waits for a running volume's log to reach the requested time.
 const FLUSH_MAX: Duration = Duration::from_secs(15);
@@ -46,14 +49,9 @@ pub(super) async fn choose(
 
 /// A warning, if the target may have a state or a namesake that could not be read.
 fn doubts(stored: &Stored) -> Option<String> {
-    let damage = stored
-        .timeline
-        .uncertainty()
-        .map(|it| format!("the target may have had a newer state: {it}"));
-    let unread = stored
-        .unread
-        .map(|id| format!("stored volume {id} cannot be read, and may have the same name"));
-    creation::both(damage, unread)
+    let damage = |it| format!("the target may have had a newer state: {it}");
+    let unread = |id| format!("stored volume {id} cannot be read, and may have the same name");
+    creation::both(stored.timeline.uncertainty().map(damage), stored.unread.map(unread))
 }
 
 /// Refuses a point-in-time restore by name if several clusters had a volume of that name at that
@@ -63,7 +61,7 @@ async fn check_cluster(
     stored: &Stored,
     request: &RestoreVolume,
 ) -> Result<(), ErrorBody> {
-    let (catalogue, id) = (opened.context.cluster.catalogue(), stored.timeline.id());
+    let (catalogue, id) = (opened.cluster.catalogue(), stored.timeline.id());
     let is_own = |it: &Volume| {
         it.repository(&opened.name) == id
             || it.stored_inflow().is_some_and(|it| it.repository == id)
@@ -74,11 +72,7 @@ async fn check_cluster(
     let namesakes = stored::list(opened, Some(request.source.clone())).await?;
     let lines = StoredVolume::divergence(&namesakes, None, request.at_ms);
     match StoredVolume::ambiguity(&namesakes, None, request.at_ms).or(lines) {
-        Some(message) => Err(ErrorBody::new(
-            ErrorCode::Conflict,
-            message,
-            "give one of these ids instead of the name",
-        )),
+        Some(message) => Err(conflict(message, "give one of these ids instead of the name")),
         None => Ok(()),
     }
 }
@@ -88,27 +82,24 @@ async fn check_cluster(
 async fn flush(opened: &Opened<'_>, source: &str, at_ms: u64) {
     let is_shipping =
         |it: &Volume| it.backups.protection.as_ref().is_some_and(|it| it.target == opened.name);
-    let Some(volume) =
-        opened.context.cluster.catalogue().find_volume(source).cloned().filter(is_shipping)
-    else {
-        return;
-    };
+    let volume = opened.cluster.catalogue().find_volume(source).cloned();
+    let Some(volume) = volume.filter(is_shipping) else { return };
+    let (cluster, role) = (opened.cluster, TransferRole::Shipper);
+    let ask = || transfers::report(cluster, &volume, role, BackupQuery::Flush(volume.id));
     let shipped = async {
-        let mut query = BackupQuery::Flush(volume.id);
-        while let Some(report) =
-            transfers::report(&opened.context.cluster, &volume, TransferRole::Shipper, query).await
+        let mut poll = Retry::every(POLL_INTERVAL);
+        while let Some(report) = ask().await
             && (report.until_ms < at_ms || is_future(report.until_ms, now_ms()))
             && report.error.is_none()
         {
-            sleep(POLL_INTERVAL).await;
-            query = BackupQuery::Flush(volume.id);
+            poll.again().await;
         }
         // Another copy of the cluster has interrupted the log, so the last writes need a new base.
         let needs_base = |it: &Volume| {
             !it.other_lines(&opened.name).is_empty()
                 && it.backups.protection.as_ref().is_some_and(|it| it.needs_base)
         };
-        let mut catalogues = opened.context.cluster.meta.catalogue();
+        let mut catalogues = opened.cluster.meta.catalogue();
         let _ = catalogues.wait_for(|it| !it.volume(volume.id).is_some_and(needs_base)).await;
     };
     let _ = timeout(FLUSH_MAX, shipped).await;
@@ -117,10 +108,8 @@ async fn flush(opened: &Opened<'_>, source: &str, at_ms: u64) {
 /// Maps `at_ms` to a restorable time with the same contents. If a volume of this cluster has had no
 /// engine since its log ended, any later time maps to the end of the log.
 fn effective_time(opened: &Opened<'_>, timeline: &Timeline, at_ms: u64) -> Option<u64> {
-    let owner = timeline.root.owner.filter(|owner| *owner == opened.context.owner(owner.volume));
-    let epoch = owner
-        .and_then(|owner| opened.context.cluster.volume(owner.volume))
-        .map(|it| it.backups.stored_epoch(it.epoch));
+    let owner = opened.backups.own_volume(&timeline.root).and_then(|it| opened.cluster.volume(it));
+    let epoch = owner.map(|it| it.backups.stored_epoch(it.epoch));
     let stopped =
         timeline.stopped().filter(|(_, last)| Some(*last) == epoch && timeline.ends_by(at_ms));
     let at_ms = stopped.map_or(at_ms, |(stopped_ms, _)| at_ms.min(stopped_ms));
@@ -135,26 +124,28 @@ pub(super) async fn point(
 ) -> Result<Point, ErrorBody> {
     let (timeline, volume) = (&stored.timeline, &request.source);
     if let Some(name) = &request.backup {
-        let backup = timeline.root.backup(name).map(Point::from);
-        return backup
-            .ok_or_else(|| stored::not_found(&opened.name, &format!("backup {volume}@{name}")));
+        let missing = || stored::not_found(&opened.name, &format!("backup {volume}@{name}"));
+        return timeline.root.backup(name).map(Point::from).ok_or_else(missing);
     }
     let Some(at_ms) = request.at_ms else { return timeline.newest().await.map_err(failed) };
-    if let Some(at_ms) = effective_time(opened, timeline, at_ms) {
-        return timeline.at(at_ms).await.map_err(failed);
+    match effective_time(opened, timeline, at_ms) {
+        Some(at_ms) => timeline.at(at_ms).await.map_err(failed),
+        None => Err(unrestorable(timeline, volume, at_ms)),
     }
+}
+
+/// The refusal of a time that the log does not cover. It lists the nearest spans.
+fn unrestorable(timeline: &Timeline, volume: &str, at_ms: u64) -> ErrorBody {
     let mut spans = timeline.spans();
     spans.sort_by_key(|span| span.start().abs_diff(at_ms).min(span.end().abs_diff(at_ms)));
     spans.truncate(SPANS_SHOWN);
     spans.sort_by_key(|span| *span.start());
-    let shown: Vec<_> = spans
-        .iter()
-        .map(|it| format!("{} to {}", format_time(*it.start()), format_time(*it.end())))
-        .collect();
+    let show = |from_ms, until_ms| format!("{} to {}", format_time(from_ms), format_time(until_ms));
+    let shown = Vec::from_iter(spans.iter().map(|it| show(*it.start(), *it.end())));
     let remedy = match shown.is_empty() {
         true => "it has no log; restore one of its backups".to_owned(),
         false => format!("the nearest restorable times are {}", shown.join(", and ")),
     };
     let message = format!("volume {volume} cannot be restored to {}", format_time(at_ms));
-    Err(ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoBackup))
+    ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoBackup)
 }

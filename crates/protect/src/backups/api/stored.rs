@@ -1,6 +1,6 @@
 //! Finds, lists and deletes what a target holds.
 
-use super::{Opened, failed, invalid, open, propose};
+use super::{Opened, conflict, failed, invalid, open, propose};
 use crate::backups::{Backups, stored_settings};
 use futures_util::{StreamExt as _, stream};
 use holdfast_api::types::{BackupStatus, ErrorBody, ErrorCode, Reason, StoredVolume, TimeSpan};
@@ -8,15 +8,21 @@ use holdfast_backup::{Backup, Check, Error, Purpose, Repository, Timeline};
 use holdfast_cluster::api::errors;
 use holdfast_meta::{BackupChange, BackupJob, BackupKind, Catalogue, TargetName, Volume};
 use holdfast_types::VolumeId;
+use std::time::Duration;
 
 /// The number of repositories that are read concurrently.
 const READS_MAX: usize = 32;
 /// How long the deletion of a damaged backup waits for the damage status to be refreshed. After a
 /// timeout, the status is refreshed later.
-const RECHECK_MAX: std::time::Duration = std::time::Duration::from_secs(3);
+const RECHECK_MAX: Duration = Duration::from_secs(3);
+const GIVE_AN_ID: &str = "give one of these ids instead of the name; see `holdfast backup list`";
+
+/// Repositories by id, each with its contents or the failure to read them.
+type Listed = Vec<(VolumeId, Result<Stored, Error>)>;
 
 /// A repository and its current contents.
 pub(super) struct Stored {
+    pub(super) target: TargetName,
     pub(super) repository: Repository,
     pub(super) timeline: Timeline,
     /// A repository that the search for a name could not read.
@@ -26,6 +32,14 @@ pub(super) struct Stored {
 impl Stored {
     pub(super) fn name(&self) -> String {
         stored_settings(&self.timeline.root).name
+    }
+
+    fn summary(&self) -> StoredVolume {
+        stored_volume("", self.timeline.id(), Ok(&self.timeline))
+    }
+
+    pub(super) fn describe(&self, backup: &Backup) -> BackupStatus {
+        backup_status(self.target.as_str(), self.timeline.id(), &self.timeline, backup)
     }
 
     /// Selects the section of the line that satisfies `has`, if one does.
@@ -38,29 +52,24 @@ impl Stored {
 impl Opened<'_> {
     pub(super) async fn read(&self, id: VolumeId) -> Result<Stored, Error> {
         let timeline = self.target.repository(id).line().await?;
-        Ok(Stored { repository: timeline.repository().clone(), timeline, unread: None })
+        let (target, repository) = (self.name.clone(), timeline.repository().clone());
+        Ok(Stored { target, repository, timeline, unread: None })
     }
 
     /// Reads the repositories that have the name or id `volume`, or all. An unreadable repository
     /// may have any name, so it is always included.
-    pub(super) async fn read_all(
-        &self,
-        volume: Option<&str>,
-    ) -> Result<Vec<(VolumeId, Result<Stored, Error>)>, ErrorBody> {
+    async fn read_all(&self, volume: Option<&str>) -> Result<Listed, ErrorBody> {
         let mut all = self.read_with_empty(volume).await?;
         all.retain(|(_, stored)| !stored.as_ref().is_ok_and(|it| it.timeline.root.is_empty()));
         Ok(all)
     }
 
     /// Like [`Self::read_all`], with the repositories that have nothing left to restore.
-    async fn read_with_empty(
-        &self,
-        volume: Option<&str>,
-    ) -> Result<Vec<(VolumeId, Result<Stored, Error>)>, ErrorBody> {
+    async fn read_with_empty(&self, volume: Option<&str>) -> Result<Listed, ErrorBody> {
         self.target.check().await.map_err(failed)?;
         let (ids, name) = match volume.map(str::parse) {
             Some(Ok(id)) => (vec![id], None),
-            _ => (self.context.repositories(&self.name).await.map_err(failed)?, volume),
+            _ => (self.backups.repositories(&self.name).await.map_err(failed)?, volume),
         };
         let read = stream::iter(ids).map(|id| async move {
             let read = self.read(id).await;
@@ -74,7 +83,7 @@ impl Opened<'_> {
 
     /// The repository that this cluster's `volume` writes to or, as a standby, follows.
     pub(super) fn local_repository(&self, volume: &str) -> Option<VolumeId> {
-        self.context.cluster.catalogue().find_volume(volume).map(|it| match it.stored_inflow() {
+        self.cluster.catalogue().find_volume(volume).map(|it| match it.stored_inflow() {
             Some(inflow) if it.is_standby() => inflow.repository,
             _ => it.repository(&self.name),
         })
@@ -117,18 +126,21 @@ impl Opened<'_> {
                 matching.extend(has(&stored.timeline).then_some(stored));
             }
         }
+        self.choose(volume, local, (matching, others), unreadable)
+    }
+
+    /// Chooses among the stored volumes that were read for `volume`, of which `local` is this cluster's.
+    fn choose(
+        &self,
+        volume: &str,
+        local: Option<VolumeId>,
+        (mut matching, others): (Vec<Stored>, Vec<Stored>),
+        unreadable: Option<(VolumeId, Error)>,
+    ) -> Result<Stored, ErrorBody> {
         if matching.len() > 1 {
-            let ids: Vec<_> = matching
-                .iter()
-                .map(|it| stored_volume("", it.timeline.id(), Ok(&it.timeline)).candidate())
-                .collect();
-            let message = format!(
-                "target {} has several volumes named {volume}: {}",
-                self.name,
-                ids.join(", ")
-            );
-            let remedy = "give one of these ids instead of the name; see `holdfast backup list`";
-            return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+            let ids = Vec::from_iter(matching.iter().map(|it| it.summary().candidate())).join(", ");
+            let message = format!("target {} has several volumes named {volume}: {ids}", self.name);
+            return Err(conflict(message, GIVE_AN_ID));
         }
         let (unread, unreadable) = unreadable.unzip();
         let unreadable = others.iter().find_map(|it| it.timeline.uncertainty()).or(unreadable);
@@ -136,15 +148,11 @@ impl Opened<'_> {
             return Err(failed(error));
         }
         let closest = || others.into_iter().max_by_key(|it| Some(it.timeline.id()) == local);
-        matching
-            .pop()
-            .or_else(closest)
-            .map(|it| Stored { unread, ..it })
-            .ok_or_else(|| not_found(&self.name, &format!("volume {volume}")))
+        let chosen = matching.pop().or_else(closest).map(|it| Stored { unread, ..it });
+        chosen.ok_or_else(|| not_found(&self.name, &format!("volume {volume}")))
     }
 
-    /// Refuses `stored` if, because of a rename, the name `volume` can also mean another volume. This
-    /// cluster's own volume is in doubt only for a past state, and only if it was renamed itself.
+    /// Refuses `stored` if, because of a rename, the name `volume` can also mean another volume.
     pub(super) async fn check_rename(
         &self,
         volume: &str,
@@ -152,21 +160,13 @@ impl Opened<'_> {
         backup: Option<&str>,
         at_ms: Option<u64>,
     ) -> Result<(), ErrorBody> {
-        let chosen = stored_volume("", stored.timeline.id(), Ok(&stored.timeline));
-        // The target learns of a rename a few seconds late.
-        let is_renamed = chosen.is_renamed() || chosen.settings.name != volume;
-        let is_past = backup.is_some() || at_ms.is_some();
+        let chosen = stored.summary();
         let is_own = self.local_repository(volume) == Some(stored.timeline.id());
-        let is_in_doubt = !is_own || is_renamed && is_past;
-        if !is_in_doubt || chosen.id == volume {
+        if !is_in_doubt(&chosen, volume, is_own, backup.is_some() || at_ms.is_some()) {
             return Ok(());
         }
-        let all = list(self, None).await?;
-        let remedy = "give one of these ids instead of the name; see `holdfast backup list`";
-        match chosen.other_holders(volume, &all, backup, at_ms) {
-            Some(message) => Err(ErrorBody::new(ErrorCode::Conflict, message, remedy)),
-            None => Ok(()),
-        }
+        let doubt = chosen.other_holders(volume, &list(self, None).await?, backup, at_ms);
+        doubt.map_or(Ok(()), |message| Err(conflict(message, GIVE_AN_ID)))
     }
 
     /// Like [`Self::find_backup`], but refuses a name that a rename has made ambiguous.
@@ -183,6 +183,14 @@ impl Opened<'_> {
         let backup = stored.timeline.root.backup(name).cloned();
         Ok((stored, backup.ok_or_else(|| not_found(&self.name, &format!("backup {text}")))?))
     }
+}
+
+/// Whether `volume` may mean another volume than `chosen`. This cluster's own volume is in doubt only
+/// for a past state, and only if it was renamed itself.
+fn is_in_doubt(chosen: &StoredVolume, volume: &str, is_own: bool, is_past: bool) -> bool {
+    // The target learns of a rename a few seconds late.
+    let is_renamed = chosen.is_renamed() || chosen.settings.name != volume;
+    chosen.id != volume && (!is_own || is_renamed && is_past)
 }
 
 pub(super) fn not_found(target: &TargetName, what: &str) -> ErrorBody {
@@ -232,17 +240,11 @@ pub(super) fn running(
         };
         Some(Running { view: view.id, job: job.id, repository, status })
     };
-    let jobs = catalogue
-        .volumes_with_backups()
-        .flat_map(|it| it.jobs.backups.iter().map(move |job| (it, job)));
-    let named = jobs.filter(|(_, job)| job.target == *target && job.name.as_str() == name);
-    named
+    let views = catalogue.volumes_with_backups();
+    let jobs = views.flat_map(|it| it.jobs.backups.iter().map(move |job| (it, job)));
+    jobs.filter(|(_, job)| job.target == *target && job.name.as_str() == name)
         .filter_map(|(view, job)| describe(view, job))
-        .find(|it| [&it.status.volume, &it.status.volume_id].iter().any(|it| *it == volume))
-}
-
-pub(super) fn describe(target: &TargetName, stored: &Stored, backup: &Backup) -> BackupStatus {
-    backup_status(target.as_str(), stored.timeline.id(), &stored.timeline, backup)
+        .find(|it| it.status.volume == volume || it.status.volume_id == volume)
 }
 
 fn backup_status(target: &str, id: VolumeId, timeline: &Timeline, backup: &Backup) -> BackupStatus {
@@ -267,11 +269,8 @@ fn backup_status(target: &str, id: VolumeId, timeline: &Timeline, backup: &Backu
 }
 
 pub(super) fn spans(timeline: &Timeline) -> Vec<TimeSpan> {
-    timeline
-        .sections()
-        .flat_map(Timeline::spans)
-        .map(|it| TimeSpan { from_ms: *it.start(), until_ms: *it.end() })
-        .collect()
+    let spans = timeline.sections().flat_map(Timeline::spans);
+    spans.map(|it| TimeSpan { from_ms: *it.start(), until_ms: *it.end() }).collect()
 }
 
 /// Describes the repository `id` of a target, or the failure to read it, without regard to a cluster.
@@ -306,12 +305,11 @@ pub async fn list(
     opened: &Opened<'_>,
     volume: Option<String>,
 ) -> Result<Vec<StoredVolume>, ErrorBody> {
-    let (mut all, catalogue) = (Vec::new(), opened.context.cluster.catalogue());
+    let (mut all, catalogue) = (Vec::new(), opened.cluster.catalogue());
     for (id, stored) in opened.read_all(volume.as_deref()).await? {
         let timeline = stored.as_ref().map(|it| &it.timeline);
-        let owner = timeline.ok().and_then(|it| it.root.owner);
-        let ours = owner.filter(|owner| *owner == opened.context.owner(owner.volume));
-        let local = ours.and_then(|owner| catalogue.volume(owner.volume));
+        let local =
+            timeline.ok().and_then(|it| catalogue.volume(opened.backups.own_volume(&it.root)?));
         let local = local.filter(|it| it.repository(&opened.name) == id);
         let is_live =
             |it: &&Volume| catalogue.by_name(&it.name).is_some_and(|named| named.id == it.id);
@@ -327,44 +325,43 @@ pub async fn list(
 pub async fn show(opened: &Opened<'_>, text: &str) -> Result<BackupStatus, ErrorBody> {
     let (volume, name) = split(text)?;
     // A job ends only after its backup is in the target, so checking jobs first cannot miss it.
-    if let Some(running) = running(&opened.context.cluster.catalogue(), &opened.name, volume, name)
-    {
+    if let Some(running) = running(&opened.cluster.catalogue(), &opened.name, volume, name) {
         return Ok(running.status);
     }
     let (stored, backup) = opened.find_backup(text).await?;
-    Ok(describe(&opened.name, &stored, &backup))
+    Ok(stored.describe(&backup))
 }
 
 /// Cancels a running backup, or deletes a complete one.
-pub async fn delete(context: &Backups, target: &str, text: &str) -> Result<(), ErrorBody> {
+pub async fn delete(backups: &Backups, target: &str, text: &str) -> Result<(), ErrorBody> {
     let (target, (volume, name)): (TargetName, _) = (errors::parse(target)?, split(text)?);
-    errors::catch_up(&context.cluster).await?;
-    let done = match running(&context.cluster.catalogue(), &target, volume, name) {
+    errors::catch_up(&backups.cluster).await?;
+    let done = match running(&backups.cluster.catalogue(), &target, volume, name) {
         Some(running) => {
             let (found, since_ms) = (running.repository, running.status.taken_ms);
-            if means_another(context, &target, volume, found) {
-                let opened = open(context, target.as_str()).await?;
+            if means_another(backups, &target, volume, found) {
+                let opened = open(backups, target.as_str()).await?;
                 check_unrepeated(&opened, text, found, since_ms).await?;
             }
-            context.cancellations.note(&target, text);
-            cancel(context, &target, running).await.map(|()| "cancelled")
+            backups.cancellations.note(&target, text);
+            cancel(backups, &target, running).await.map(|()| "cancelled")
         }
         None => {
-            delete_complete(&open(context, target.as_str()).await?, text).await.map(|()| "deleted")
+            delete_complete(&open(backups, target.as_str()).await?, text).await.map(|()| "deleted")
         }
     }?;
-    context.cluster.events.record(format!("backup {text}: {done} in {target}"));
+    backups.cluster.events.record(format!("backup {text}: {done} in {target}"));
     Ok(())
 }
 
 /// Whether `volume` names a volume of this cluster that uses another repository of `target` than
 /// `found`.
-fn means_another(context: &Backups, target: &TargetName, volume: &str, found: VolumeId) -> bool {
+fn means_another(backups: &Backups, target: &TargetName, volume: &str, found: VolumeId) -> bool {
     let is_elsewhere = |it: &Volume| match it.stored_inflow() {
         Some(inflow) if it.is_standby() => inflow.repository != found,
         _ => it.backups.targets.contains_key(target) && it.repository(target) != found,
     };
-    let catalogue = context.cluster.catalogue();
+    let catalogue = backups.cluster.catalogue();
     volume.parse::<VolumeId>().is_err() && catalogue.find_volume(volume).is_some_and(is_elsewhere)
 }
 
@@ -382,11 +379,21 @@ async fn check_unrepeated(
         return Ok(());
     }
     let all = opened.read_with_empty(None).await?;
+    let was_cancelled = opened.backups.cancellations.includes(&opened.name, text);
+    check_namesakes(&all, (volume, name), (found, local), since_ms, was_cancelled)
+}
+
+/// The decision of [`check_unrepeated`]. `local` is the repository of this cluster's `volume`.
+fn check_namesakes(
+    all: &Listed,
+    (volume, name): (&str, &str),
+    (found, local): (VolumeId, Option<VolumeId>),
+    since_ms: u64,
+    was_cancelled: bool,
+) -> Result<(), ErrorBody> {
     let others = all.iter().filter(|(id, _)| *id != found).flat_map(|(_, read)| read);
     let mut namesakes = others.filter(|it| it.name() == volume || local == Some(it.timeline.id()));
-    if !namesakes.any(|it| it.timeline.root.has_had(name, since_ms))
-        && !opened.context.cancellations.includes(&opened.name, text)
-    {
+    if !was_cancelled && !namesakes.any(|it| it.timeline.root.has_had(name, since_ms)) {
         return Ok(());
     }
     let message = format!(
@@ -394,18 +401,15 @@ async fn check_unrepeated(
          belongs to {found}, which is not this cluster's current volume"
     );
     let remedy = format!("check `holdfast backup list`; to delete it, name it as {found}@{name}");
-    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy))
+    Err(conflict(message, remedy))
 }
 
 /// This must work without the store, because a target cannot be removed while a job waits for it.
-async fn cancel(
-    context: &Backups,
-    target: &TargetName,
-    Running { view, job, repository, .. }: Running,
-) -> Result<(), ErrorBody> {
-    propose(context, BackupChange::End { view, job, is_complete: false }).await?;
+async fn cancel(backups: &Backups, target: &TargetName, running: Running) -> Result<(), ErrorBody> {
+    let Running { view, job, repository, .. } = running;
+    propose(backups, BackupChange::End { view, job, is_complete: false }).await?;
     let close = async {
-        let opened = context.targets.open(target).await?;
+        let opened = backups.targets.open(target).await?;
         opened.with_half_reserve().repository(repository).delete_backup(job).await
     };
     // After a failure, garbage collection closes the abandoned upload.
@@ -418,7 +422,7 @@ async fn cancel(
 async fn delete_complete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorBody> {
     opened.writable()?;
     let (stored, backup) = opened.find_only_backup(text).await?;
-    let (backups, id) = (opened.context, stored.repository.id());
+    let (backups, id) = (opened.backups, stored.repository.id());
     super::lines::check_deletion(opened, &stored, split(text)?).await?;
     check_unrepeated(opened, text, stored.timeline.id(), backup.taken_ms).await?;
     let repository = opened.target.with_half_reserve().repository(id);

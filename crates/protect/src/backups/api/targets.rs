@@ -2,20 +2,18 @@
 
 mod plan;
 
-use super::{failed, invalid, propose, rejected};
+use super::{conflict, failed, invalid, propose, rejected};
 use crate::backups::Backups;
-use holdfast_api::types::{AddBackupTarget, BackupTargetStatus, ErrorBody, ErrorCode, Rewrapped};
+use holdfast_api::types::{AddBackupTarget, BackupTargetStatus, ErrorBody, Rewrapped};
 use holdfast_cluster::{
-    REPORT_MAX,
+    Cluster, REPORT_MAX,
     api::errors,
     name_of,
     peer::{BackupQuery, PeerQuery, QueryError},
     security::{volume_keys, wrapping_keys::KEY_OWNER},
 };
 use holdfast_keys::KeyError;
-use holdfast_meta::{
-    BackupChange, BackupRejection, BackupTarget, Catalogue, TargetKey, TargetName,
-};
+use holdfast_meta::{BackupChange, BackupTarget, Catalogue, TargetKey, TargetName};
 use holdfast_types::NodeId;
 use std::time::Duration;
 
@@ -27,105 +25,105 @@ pub fn list(catalogue: &Catalogue) -> Vec<BackupTargetStatus> {
 }
 
 fn describe(name: &TargetName, target: &BackupTarget) -> BackupTargetStatus {
-    let BackupTarget { url, endpoint, region, key, key_id, rate_bytes, grace_s, read_only, .. } =
-        target.clone();
-    let wrapped_by = match key {
+    let wrapped_by = match &target.key {
         TargetKey::Plain(_) => None,
-        TargetKey::Wrapped(wrapped) => Some(holdfast_keys::wrapped_by(&wrapped)),
+        TargetKey::Wrapped(wrapped) => Some(holdfast_keys::wrapped_by(wrapped)),
     };
-    let name = name.to_string();
     BackupTargetStatus {
-        name,
-        url,
-        endpoint,
-        region,
-        key_id,
+        name: name.to_string(),
+        url: target.url.clone(),
+        endpoint: target.endpoint.clone(),
+        region: target.region.clone(),
+        key_id: target.key_id.clone(),
         wrapped_by,
-        rate_bytes,
-        grace_s,
-        read_only,
+        rate_bytes: target.rate_bytes,
+        grace_s: target.grace_s,
+        read_only: target.read_only,
     }
 }
 
-pub async fn add(context: &Backups, add: AddBackupTarget) -> Result<BackupTargetStatus, ErrorBody> {
-    let name: TargetName = errors::parse(&add.name)?;
+pub async fn add(backups: &Backups, add: AddBackupTarget) -> Result<BackupTargetStatus, ErrorBody> {
+    let (cluster, name) = (&backups.cluster, errors::parse::<TargetName>(&add.name)?);
     let bytes = holdfast_keys::single_key(&add.key);
     let bytes = bytes.map_err(|cause| invalid(format!("the key file is invalid: {cause}")))?;
     let (mut target, level) = plan::target(add, &bytes)?;
-    errors::catch_up(&context.cluster).await?;
-    errors::require_level(&context.cluster, level).await?;
-    match volume_keys::wrap(&context.security, KEY_OWNER, &bytes).await {
+    errors::catch_up(cluster).await?;
+    errors::require_level(cluster, level).await?;
+    match volume_keys::wrap(&backups.targets.security, KEY_OWNER, &bytes).await {
         Err(KeyError::NoSource) => {}
         wrapped => target.key = TargetKey::Wrapped(wrapped.map_err(cannot_wrap)?),
     }
     // Check for a name conflict and for the keys first, so that a rejected request does not initialise the store.
-    if context.cluster.catalogue().backup_target(&name).is_ok_and(|old| old.url != target.url) {
-        return Err(rejected(&context.cluster, BackupRejection::TargetExists(name)));
-    }
+    plan::check_name(&cluster.catalogue(), &name, &target).map_err(|no| rejected(cluster, no))?;
     if let TargetKey::Wrapped(wrapped) = &target.key {
         let query = PeerQuery::CanUnwrapKey { volume: KEY_OWNER, wrapped: wrapped.clone() };
-        require_of_all(context, (query, REPORT_MAX), "").await?;
+        require_of_all(cluster, query, REPORT_MAX, "").await?;
     }
-    let opened = context.targets.open_record(&target).await;
-    let opened = opened.map_err(|error| invalid(error.to_string()))?;
-    if target.read_only {
-        opened.check().await.map_err(failed)?;
-    } else {
-        // Use the reserved space, so that a full store still accepts new credentials. Without them,
-        // nothing could be deleted from it.
-        opened.with_half_reserve().initialize().await.map_err(failed)?;
-        opened.refill_reserve().await;
-    }
-    let is_added = context.cluster.catalogue().backup_target(&name).is_err();
+    prepare_store(backups, &target).await?;
+    let is_added = cluster.catalogue().backup_target(&name).is_err();
     let probe = PeerQuery::Backup(BackupQuery::Probe(Box::new(target.clone())));
     let remedy =
         "fix that, and repeat the command with the same key file, to which the store now belongs";
-    require_of_all(context, (probe, PROBE_MAX), remedy).await?;
-    propose(context, BackupChange::PutTarget(name.clone(), Box::new(target.clone()))).await?;
+    require_of_all(cluster, probe, PROBE_MAX, remedy).await?;
+    propose(backups, BackupChange::PutTarget(name.clone(), Box::new(target.clone()))).await?;
     if is_added {
-        context.discover_listings(&name).await;
+        backups.discover_listings(&name).await;
     }
-    context.cluster.events.record(format!("backup target {name}: set to {}", target.url));
+    cluster.events.record(format!("backup target {name}: set to {}", target.url));
     Ok(describe(&name, &target))
 }
 
+/// Initialises the store of a target, or only checks it if the target is read-only.
+async fn prepare_store(backups: &Backups, target: &BackupTarget) -> Result<(), ErrorBody> {
+    let opened = backups.targets.open_record(target).await.map_err(|it| invalid(it.to_string()))?;
+    if target.read_only {
+        return opened.check().await.map_err(failed);
+    }
+    // Use the reserved space, so that a full store still accepts new credentials. Without them, nothing
+    // could be deleted from it.
+    opened.with_half_reserve().initialize().await.map_err(failed)?;
+    opened.refill_reserve().await;
+    Ok(())
+}
+
 fn cannot_wrap(cause: impl std::fmt::Display) -> ErrorBody {
-    ErrorBody::new(ErrorCode::Conflict, format!("cannot wrap the target's key: {cause}"), "")
+    conflict(format!("cannot wrap the target's key: {cause}"), "")
 }
 
 /// Fails if a reachable node refuses a query about a target, because a transfer may run on any node.
 async fn require_of_all(
-    context: &Backups,
-    (query, within): (PeerQuery, Duration),
+    cluster: &Cluster,
+    query: PeerQuery,
+    within: Duration,
     remedy: &str,
 ) -> Result<(), ErrorBody> {
-    for (node, answer) in context.cluster.query_active(query, within).await {
+    for (node, answer) in cluster.query_active(query, within).await {
         if let Err(QueryError::Failed(cause)) = answer {
-            let message =
-                format!("node {} cannot use the target: {cause}", name_of(&context.cluster, node));
-            return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+            let message = format!("node {} cannot use the target: {cause}", name_of(cluster, node));
+            return Err(conflict(message, remedy));
         }
     }
     Ok(())
 }
 
 /// Wraps the wrapped keys of all targets with this node's first wrapping key.
-pub async fn rewrap(context: &Backups, nodes: &[NodeId]) -> Vec<Rewrapped> {
-    let (catalogue, mut all) = (context.cluster.catalogue(), Vec::new());
+pub async fn rewrap(backups: &Backups, nodes: &[NodeId]) -> Vec<Rewrapped> {
+    let (catalogue, mut all) = (backups.cluster.catalogue(), Vec::new());
     for (name, target) in catalogue.backup_targets() {
         let TargetKey::Wrapped(old) = &target.key else { continue };
         let rewrapped = async {
-            let new = volume_keys::wrap_again(&context.security, KEY_OWNER, old, nodes).await;
+            let new =
+                volume_keys::wrap_again(&backups.targets.security, KEY_OWNER, old, nodes).await;
             let new = new.map_err(cannot_wrap)?;
             // Asking the nodes takes time, in which the target may have been changed or removed.
-            let now = context.cluster.catalogue();
+            let now = backups.cluster.catalogue();
             let Some(target) = now.backup_target(name).ok().filter(|it| it.key == target.key)
             else {
                 return Ok(new);
             };
             let target = BackupTarget { key: TargetKey::Wrapped(new.clone()), ..target.clone() };
             let change = BackupChange::PutTarget(name.clone(), Box::new(target));
-            propose(context, change).await.map(|()| new)
+            propose(backups, change).await.map(|()| new)
         };
         let new = rewrapped.await;
         all.push(Rewrapped {

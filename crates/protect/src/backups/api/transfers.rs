@@ -1,6 +1,7 @@
 //! Describes transfers, from the catalogue and from the nodes that run them.
 
 use crate::backups::Backups;
+use futures_util::future::join_all;
 use holdfast_api::types::{Transfer, TransferKind, VolumeBackups};
 use holdfast_cluster::{
     Cluster, NodeStates, REPORT_MAX, name_of,
@@ -64,27 +65,23 @@ pub(super) async fn report(
     ask(cluster, node, query).await.into_iter().find(|report| report.role == role)
 }
 
-pub async fn list(context: &Backups, only: Option<&str>) -> Vec<Transfer> {
-    let catalogue = context.cluster.latest_catalogue().await;
+pub async fn list(backups: &Backups, only: Option<&str>) -> Vec<Transfer> {
+    let catalogue = backups.cluster.latest_catalogue().await;
     let is_wanted = |volume: &&Volume| {
         let (id, name) = owner(volume);
         only.is_none_or(|only| only == name || only == id.to_string())
     };
     let volumes: Vec<_> = catalogue.volumes_with_backups().filter(is_wanted).collect();
-    let mut all: Vec<_> = of_volumes(&context.cluster, &catalogue, &volumes, None)
-        .await
-        .into_values()
-        .flatten()
-        .collect();
+    let by_volume = of_volumes(&backups.cluster, &catalogue, &volumes, None).await;
+    let mut all: Vec<_> = by_volume.into_values().flatten().collect();
     all.sort_by(|a, b| (&a.volume, &a.backup).cmp(&(&b.volume, &b.backup)));
     all
 }
 
 /// The id and the name of the volume itself or, for a snapshot view, of the snapshot's volume.
 fn owner(volume: &Volume) -> (VolumeId, &str) {
-    volume
-        .view_origin()
-        .map_or((volume.id, volume.name.as_str()), |it| (it.volume, it.volume_name.as_str()))
+    let origin = volume.view_origin().map(|it| (it.volume, it.volume_name.as_str()));
+    origin.unwrap_or((volume.id, volume.name.as_str()))
 }
 
 /// The transfers that use the engines of `volumes`, by their [`owner`]. It needs no leader.
@@ -113,22 +110,15 @@ pub async fn of_volumes(
         };
         let mut add = |role, transfer| wanted.push((node, (volume.id, role), transfer, id));
         for job in &volume.jobs.backups {
-            let backup = Some(job.name.to_string());
-            add(
-                TransferRole::Job(job.id),
-                Transfer { backup, ..new(TransferKind::Backup, &job.target) },
-            );
+            let (role, backup) = (TransferRole::Job(job.id), Some(job.name.to_string()));
+            add(role, Transfer { backup, ..new(TransferKind::Backup, &job.target) });
         }
         if let Some(inflow) = volume.inflow() {
-            add(
-                TransferRole::Inflow,
-                match inflow.stage {
-                    InflowStage::Restore { done_bytes, .. } => {
-                        Transfer { done_bytes, ..new(TransferKind::Restore, &inflow.target) }
-                    }
-                    InflowStage::Standby { .. } => new(TransferKind::Standby, &inflow.target),
-                },
-            );
+            let (kind, done_bytes) = match inflow.stage {
+                InflowStage::Restore { done_bytes, .. } => (TransferKind::Restore, done_bytes),
+                InflowStage::Standby { .. } => (TransferKind::Standby, 0),
+            };
+            add(TransferRole::Inflow, Transfer { done_bytes, ..new(kind, &inflow.target) });
         } else if let Some(protection) = &volume.backups.protection {
             add(TransferRole::Shipper, new(TransferKind::Protection, &protection.target));
         }
@@ -143,7 +133,7 @@ pub async fn of_volumes(
         (node, transfers.unwrap_or_default())
     };
     let mut reports = BTreeMap::new();
-    for (node, answer) in futures_util::future::join_all(nodes.into_iter().map(ask_node)).await {
+    for (node, answer) in join_all(nodes.into_iter().map(ask_node)).await {
         reports.extend(answer.into_iter().map(|it| ((Some(node), (it.volume, it.role)), it)));
     }
     let unstarted = wanted.iter().filter(|(node, key, ..)| {
@@ -153,22 +143,17 @@ pub async fn of_volumes(
     });
     let unstarted = unstarted.filter_map(|(node, key, ..)| Some((key.0, (*node)?))).collect();
     let missing_keys = missing_keys(cluster, unstarted).await;
-    let mut complete = |node, key: (VolumeId, _), transfer: Transfer| match reports
-        .remove(&(node, key))
-    {
-        Some(TransferReport { done_bytes, total_bytes, lag_ms, until_ms, error, .. }) => Transfer {
-            done_bytes: done_bytes.max(transfer.done_bytes),
-            total_bytes,
-            lag_ms,
-            until_ms: Some(until_ms).filter(|ms| *ms > 0),
-            error,
-            ..transfer
-        },
-        None => Transfer { error: missing_keys.get(&key.0).cloned(), ..transfer },
-    };
     let mut all = BTreeMap::<_, Vec<_>>::new();
-    for (node, key, transfer, id) in wanted {
-        all.entry(id).or_default().push(complete(node, key, transfer));
+    for (node, key, mut transfer, id) in wanted {
+        if let Some(report) = reports.remove(&(node, key)) {
+            transfer.done_bytes = transfer.done_bytes.max(report.done_bytes);
+            (transfer.total_bytes, transfer.lag_ms) = (report.total_bytes, report.lag_ms);
+            transfer.until_ms = Some(report.until_ms).filter(|ms| *ms > 0);
+            transfer.error = report.error;
+        } else {
+            transfer.error = missing_keys.get(&key.0).cloned();
+        }
+        all.entry(id).or_default().push(transfer);
     }
     all
 }
@@ -194,5 +179,5 @@ async fn missing_keys(
         let errors = volumes.into_iter().zip(std::iter::repeat(error.to_string()));
         matches!(error.cause, QueryError::Failed(_)).then_some(errors)
     });
-    futures_util::future::join_all(checks).await.into_iter().flatten().flatten().collect()
+    join_all(checks).await.into_iter().flatten().flatten().collect()
 }

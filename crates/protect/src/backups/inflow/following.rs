@@ -1,11 +1,15 @@
 //! Applies the changes in a backup target to a standby, until that is promoted.
 
-use super::{Task, standby::stage};
+use super::{
+    Task,
+    plan::{self, Round, wants_promotion},
+    standby::stage,
+};
 use crate::backups::{RETRY_FIRST, RETRY_MAX};
 use holdfast_backup::{Follower, Repository, Result, Root};
 use holdfast_cluster::runner::{self, Controller, Next, Schedule};
 use holdfast_local::clock::format_time;
-use holdfast_meta::{InflowStage, Volume};
+use holdfast_meta::Volume;
 use std::{
     sync::{
         Arc,
@@ -17,10 +21,6 @@ use tokio::sync::Notify;
 
 /// How often a standby looks for the next log object.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-fn wants_promotion(volume: &Volume) -> bool {
-    volume.inflow().is_some_and(|it| matches!(it.stage, InflowStage::Standby { promote: true, .. }))
-}
 
 impl Task<'_> {
     /// Returns the root object once a promotion has made the standby the owner of the backups.
@@ -94,13 +94,13 @@ impl Following<'_, '_> {
             follower.forget_root();
         }
         let is_promoted = engine.find(|it| Some(wants_promotion(it))) == Some(true);
-        if !is_promoted {
-            let _turn = match follower.state().is_none() && !is_flushing {
-                true => Some(engine.backups.downloads.wait(task.inflow.target.as_str()).await),
-                false => None,
-            };
+        let round =
+            plan::round(is_promoted, is_flushing, follower.state().is_none(), task.is_marked);
+        if let Round::Poll { needs_turn, records_position } = round {
+            let turn = engine.backups.downloads.wait(task.inflow.target.as_str());
+            let _turn = if needs_turn { Some(turn.await) } else { None };
             if follower.poll(engine.backups.owner(engine.volume)).await? {
-                if is_flushing && task.is_marked {
+                if records_position {
                     task.advance(stage(follower.stored())).await?;
                 }
                 return Ok(None);
@@ -108,7 +108,7 @@ impl Following<'_, '_> {
         }
         // The marker, an internal snapshot, is deleted before clients may write. While it exists, an
         // interrupted promotion can safely resume.
-        if is_promoted || task.is_marked {
+        if round == Round::TakeOver || task.is_marked {
             task.take_over(self.repository, follower).await?;
         }
         self.repository.root().await.map(Some)

@@ -1,6 +1,18 @@
-//! Decides from the catalogue and the markers whether an inflow may write (ADR 0065).
+//! Decides from the catalogue and the markers whether an inflow may write (ADR 0065), and what a
+//! standby does next.
 
-use holdfast_meta::InflowGuard;
+use holdfast_backup::{Held, Position};
+use holdfast_meta::{Inflow, InflowGuard, InflowStage, Volume};
+use holdfast_types::SnapshotId;
+
+pub(crate) fn wants_promotion(volume: &Volume) -> bool {
+    volume.inflow().is_some_and(|it| matches!(it.stage, InflowStage::Standby { promote: true, .. }))
+}
+
+/// Whether an operator has forced the promotion without the target.
+pub(crate) fn is_released(volume: &Volume) -> bool {
+    volume.inflow_guard() == InflowGuard::Released
+}
 
 /// How a new engine takes up its volume's inflow.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,10 +49,53 @@ pub(super) fn opening(
     }
 }
 
+/// The state that a standby's marker records, and the marker if the standby must revert to it. The last
+/// engine may have applied only part of a change. An unfinished initial copy is resumed instead.
+pub(super) fn resumption((id, marked): (SnapshotId, Inflow)) -> Option<(Held, Option<SnapshotId>)> {
+    let InflowStage::Standby { position, .. } = marked.stage else { return None };
+    let held = Held::parse(&position);
+    Some((held, (held.position != Position::Unknown).then_some(id)))
+}
+
+/// What a standby does in one round.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Round {
+    TakeOver,
+    /// Only an incomplete copy that nobody waits for takes its turn among the node's downloads.
+    Poll {
+        needs_turn: bool,
+        records_position: bool,
+    },
+}
+
+pub(super) fn round(
+    is_promoted: bool,
+    is_flushing: bool,
+    is_partial: bool,
+    is_marked: bool,
+) -> Round {
+    let (needs_turn, records_position) = (is_partial && !is_flushing, is_flushing && is_marked);
+    if is_promoted { Round::TakeOver } else { Round::Poll { needs_turn, records_position } }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use InflowGuard::{Doubtful, Marked, Released, Resumed, Unmarked};
+
+    #[test]
+    fn a_standby_polls_until_it_is_promoted() {
+        let poll = |needs_turn, records_position| Round::Poll { needs_turn, records_position };
+        for (is_promoted, is_flushing, is_partial, is_marked, expected) in [
+            (true, true, true, true, Round::TakeOver),
+            (false, false, true, true, poll(true, false)),
+            (false, false, false, true, poll(false, false)),
+            (false, true, true, true, poll(false, true)),
+            (false, true, false, false, poll(false, false)),
+        ] {
+            assert_eq!(round(is_promoted, is_flushing, is_partial, is_marked), expected);
+        }
+    }
 
     #[test]
     fn an_inflow_writes_only_to_stripes_that_are_marked_or_new() {

@@ -16,22 +16,16 @@ use tokio::sync::{mpsc, watch};
 const DEMANDS_MAX: usize = 32;
 
 /// The requests for missing data that clients wait for while a volume is being restored.
-pub(in super::super) struct Demands {
-    link: GateLink,
+pub(crate) struct Demands {
+    pub(crate) link: GateLink,
     queue: mpsc::UnboundedReceiver<Demand>,
 }
 
 impl Demands {
-    pub(in super::super) fn of(volume: &Volume) -> Option<Self> {
-        let InflowStage::Restore { cursor, .. } = volume.inflow()?.stage else {
-            return None;
-        };
+    pub(crate) fn of(volume: &Volume) -> Option<Self> {
+        let InflowStage::Restore { cursor, .. } = volume.inflow()?.stage else { return None };
         let (demands, queue) = mpsc::unbounded_channel();
         Some(Self { link: GateLink { cursor: Arc::new(AtomicU64::new(cursor)), demands }, queue })
-    }
-
-    pub(in super::super) fn link(&self) -> GateLink {
-        self.link.clone()
     }
 }
 
@@ -68,11 +62,9 @@ impl Task<'_> {
         let cursor = &demands.link.cursor;
         // Clients wait for the first attempt at opening. After a failure they are told to try again.
         let (hydrator, (failure, failed)) = (OnceLock::new(), watch::channel(None));
-        let open = || async {
-            self.hydrator(point, cursor.clone(), done_bytes)
-                .await
-                .inspect_err(|error| _ = failure.send_replace(Some(refusal(error))))
-        };
+        let refuse = |error: &Error| _ = failure.send_replace(Some(refusal(error)));
+        let open =
+            || async { self.hydrator(point, cursor.clone(), done_bytes).await.inspect_err(refuse) };
         let copy_all = async {
             let opened = self.retry(open).await;
             let hydrator =
@@ -84,9 +76,7 @@ impl Task<'_> {
             };
             self.retry(copy).await;
         };
-        let start = || async {
-            self.start().await.inspect_err(|error| _ = failure.send_replace(Some(refusal(error))))
-        };
+        let start = || async { self.start().await.inspect_err(refuse) };
         let background = async {
             match self.retry(start).await {
                 Start::Replaced => return false,
@@ -103,13 +93,10 @@ impl Task<'_> {
             let (mut failed, hydrator) = (failed.clone(), &hydrator);
             async move {
                 let refused = failed.wait_for(Option::is_some).await.ok().and_then(|it| *it);
+                let are_present = || Hydrator::are_allocated(self.engine, slots.clone());
                 let result = match hydrator.get() {
                     Some(hydrator) => hydrator.ensure(slots).await.map_err(|error| refusal(&error)),
-                    None if Hydrator::are_allocated(self.engine, slots.clone()).await
-                        == Ok(true) =>
-                    {
-                        Ok(vec![slots])
-                    }
+                    None if are_present().await == Ok(true) => Ok(vec![slots]),
                     None => Err(refused.unwrap_or(BlockError::TimedOut)),
                 };
                 // The client may have disconnected.
@@ -136,10 +123,7 @@ fn refusal(error: &Error) -> BlockError {
 
 impl RestoreCursor for Task<'_> {
     fn store(&self, cursor: u64, done_bytes: u64) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.advance(InflowStage::Restore {
-            point: RestorePoint::Stored(String::new()),
-            cursor,
-            done_bytes,
-        }))
+        let point = RestorePoint::Stored(String::new());
+        Box::pin(self.advance(InflowStage::Restore { point, cursor, done_bytes }))
     }
 }

@@ -1,15 +1,15 @@
 //! Keeps a standby volume in sync with its backups. A promotion takes ownership of those backups,
 //! unless the operator forces it from local data.
 
-use super::{Task, markers::Start};
+use super::{Task, markers::Start, plan};
 use crate::backups::{Engine, RETRY_FIRST, inheritance, rollback, stored_settings, witness};
 use futures_util::future::BoxFuture;
 use holdfast_backup::{
     Blocks, Error, Follower, Held, Position, Repository, Result, Root, Seen, Standby,
 };
 use holdfast_cluster::runner::Retry;
-use holdfast_meta::{BackupChange, Command, Inflow, InflowGuard, InflowStage, TargetName, Volume};
-use holdfast_types::{Epoch, VolumeId};
+use holdfast_meta::{BackupChange, Command, InflowGuard, InflowStage, TargetName, Volume};
+use holdfast_types::{Epoch, HistoryId, VolumeId};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 
@@ -23,24 +23,21 @@ const ROOT_MAX: Duration = Duration::from_secs(3);
 impl Task<'_> {
     /// Returns whether the standby is promoted. Otherwise its engine has to be replaced.
     pub(super) async fn stand_by(&self, position: &str) -> bool {
-        let held = match self.retry(|| self.start()).await {
+        let resumption = match self.retry(|| self.start()).await {
             Start::Replaced => return false,
             Start::Ended => return self.finish(None, self.owned_root().await).await,
-            Start::Run(Some((id, Inflow { stage: InflowStage::Standby { position, .. }, .. }))) => {
-                let held = Held::parse(&position);
-                // Revert to the marker, because the last engine may have applied only part of a
-                // change. An unfinished initial copy is resumed instead.
-                if held.position != Position::Unknown {
-                    self.retry(|| async { Ok(self.replicas().revert(id).await?) }).await;
-                }
-                self.retry(|| self.advance(stage(held))).await;
-                held
-            }
-            Start::Run(_) => Held::parse(position).position.into(),
+            Start::Run(marker) => marker.and_then(plan::resumption),
         };
+        if let Some((held, revert_to)) = resumption {
+            if let Some(id) = revert_to {
+                self.retry(|| async { Ok(self.replicas().revert(id).await?) }).await;
+            }
+            self.retry(|| self.advance(stage(held))).await;
+        }
+        let held = resumption.map_or_else(|| Held::parse(position).position.into(), |it| it.0);
         self.report(held);
         let mut touched = self.touched.clone();
-        let is_released = |it: &Volume| (it.inflow_guard() == InflowGuard::Released).then_some(());
+        let is_released = |it: &Volume| plan::is_released(it).then_some(());
         let repository = tokio::select! {
             biased;
             () = self.engine.wait_for(&mut touched, is_released) => return self.release(held).await,
@@ -67,12 +64,9 @@ impl Task<'_> {
         repository: &Repository,
         follower: &mut Follower<'_>,
     ) -> Result<Held> {
-        let (engine, backups) = (self.engine, &self.engine.backups);
-        let me = backups.owner(engine.volume);
-        let epoch = || {
-            let state = backups.cluster.volume(engine.volume).map(|it| it.backups);
-            state.unwrap_or_default().stored_epoch(engine.epoch)
-        };
+        let (engine, me) = (self.engine, self.engine.backups.owner(self.engine.volume));
+        let state = || engine.find(|it| Some(it.backups.clone())).unwrap_or_default();
+        let epoch = || state().stored_epoch(engine.epoch);
         let result = follower.promote(me, epoch()).await;
         if result == Err(Error::Superseded) && rollback::check_promotion(engine, repository).await?
         {
@@ -117,10 +111,8 @@ impl Task<'_> {
             let check = Box::new(witness::report(self.inflow.repository, seen));
             let note = BackupChange::NoteCheck { volume, target: target.clone(), check };
             self.retry(|| self.engine.propose(note.clone())).await;
-            self.retry(|| {
-                inheritance::update_schedules(&self.engine.backups, volume, target, root)
-            })
-            .await;
+            let backups = &self.engine.backups;
+            self.retry(|| inheritance::update_schedules(backups, volume, target, root)).await;
         }
         let (end, how) = promotion_end((volume, epoch), target, root.as_deref());
         self.end(end, format!("is promoted, and {how}")).await;
@@ -156,8 +148,8 @@ impl Standby for Task<'_> {
         self.engine
     }
 
-    fn last_snapshot(&self) -> Option<(holdfast_types::HistoryId, u64)> {
-        let (id, catalogue) = (self.engine.volume, self.engine.backups.cluster.catalogue());
+    fn last_snapshot(&self) -> Option<(HistoryId, u64)> {
+        let (id, catalogue) = (self.engine.volume, self.engine.catalogue());
         let lsn = catalogue.snapshots_of(id).filter_map(|it| it.position()).max()?;
         Some((catalogue.volume(id)?.backup_history(), lsn))
     }
@@ -177,7 +169,7 @@ impl Standby for Task<'_> {
                 }
                 Ok(())
             };
-            tokio::time::timeout(GROW_MAX, grown).await.map_err(|late| failed(late.to_string()))?
+            timeout(GROW_MAX, grown).await.map_err(|late| failed(late.to_string()))?
         })
     }
 

@@ -1,8 +1,9 @@
 //! Decides whether another copy of this cluster has written to a stored volume, and which copy keeps it.
 //! This module performs no I/O.
 
+use super::Memory;
 use crate::backups::rollback;
-use holdfast_backup::{Backup, Process, Rivals, Root};
+use holdfast_backup::{Backup, Owner, Process, Rivals, Root};
 use holdfast_meta::{Catalogue, FeatureLevel, Incarnation, TargetName, Volume};
 use holdfast_types::VolumeId;
 use std::{collections::BTreeSet, sync::Arc};
@@ -26,6 +27,28 @@ pub(super) enum Finding<R = Rivals> {
     Succeeded(R),
     /// Another copy has written while this process was watching.
     Joined(R),
+}
+
+/// The volume and the target's URL, if the volume writes backups of its own.
+pub(super) fn subject<'a>(
+    catalogue: &'a Catalogue,
+    id: VolumeId,
+    target: &TargetName,
+) -> Option<(&'a Volume, &'a str)> {
+    let volume = catalogue.volume(id).filter(|it| it.makes_backups() && it.inflow().is_none())?;
+    Some((volume, &catalogue.backup_target(target).ok()?.url))
+}
+
+pub(super) fn is_comparable(root: &Root, owner: Owner) -> bool {
+    root.check_owner(owner).is_ok() && !root.follows_lost_root()
+}
+
+/// The baseline for the target at `url`, and whether this process has yielded.
+pub(super) fn recall<'a>(memory: Option<&'a Memory>, url: &str) -> (Option<&'a Baseline>, bool) {
+    match memory {
+        Some(Memory::Current(baseline)) => ((baseline.url == url).then_some(baseline), false),
+        _ => (None, memory.is_some()),
+    }
 }
 
 pub(super) fn running_jobs(
@@ -56,12 +79,12 @@ pub(super) fn find(
     {
         return Finding::Succeeded(it);
     }
-    let is_comparable = |it: &&Baseline| {
+    let is_valid = |it: &&Baseline| {
         it.process == process
             && it.root.promotion == root.promotion
             && catalogue.feature_level() >= FeatureLevel::V8
     };
-    let Some(baseline) = baseline.filter(is_comparable) else {
+    let Some(baseline) = baseline.filter(is_valid) else {
         // A catalogue that has lost changes may have forgotten its own backups.
         let at_start = at_start.filter(|(it, _)| {
             process.incarnation == Incarnation::FIRST.0
@@ -80,6 +103,26 @@ pub(super) fn find(
     let jobs = baseline.last_job.is_some_and(|it| recent.contains(&it)).then_some(jobs);
     Rivals::writing_since(root, baseline.root.clone(), jobs, epoch)
         .map_or(Finding::Alone, Finding::Joined)
+}
+
+/// What the replicas are asked. Each variant is named after the method that asks it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Question {
+    IsBehind,
+    LacksStates,
+}
+
+/// The replicas are asked only if the [`step`] depends on their answer.
+pub(super) fn question<R>(
+    finding: &Finding<R>,
+    has_yielded: bool,
+    has_baseline: bool,
+) -> Option<Question> {
+    match finding {
+        Finding::Alone if !has_yielded && !has_baseline => Some(Question::IsBehind),
+        Finding::Succeeded(_) => Some(Question::LacksStates),
+        _ => None,
+    }
 }
 
 /// The response to a [`Finding`].
@@ -120,6 +163,19 @@ pub(super) fn step<R>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_replicas_are_asked_only_if_their_answer_matters() {
+        for (finding, has_yielded, has_baseline, expected) in [
+            (Finding::Alone, false, false, Some(Question::IsBehind)),
+            (Finding::Alone, true, false, None),
+            (Finding::Alone, false, true, None),
+            (Finding::Succeeded(()), true, true, Some(Question::LacksStates)),
+            (Finding::Joined(()), false, false, None),
+        ] {
+            assert_eq!(question(&finding, has_yielded, has_baseline), expected);
+        }
+    }
 
     #[test]
     fn only_a_complete_volume_or_the_older_process_splits_a_stored_volume() {

@@ -1,10 +1,12 @@
 //! Decides what is backed up, and under which name. This module performs no I/O.
 
-use crate::{backups::api::invalid, snapshots};
-use holdfast_api::types::{BackupStatus, CreateBackup, ErrorBody, ErrorCode, Reason};
+use crate::backups::api::{conflict, invalid};
+use crate::snapshots::api::{find, groups};
+use holdfast_api::types::{BackupStatus, CreateBackup, ErrorBody, Reason};
 use holdfast_cluster::api::errors;
 use holdfast_local::clock::compact_time;
 use holdfast_meta::{Catalogue, GROUP_VOLUMES_MAX, Snapshot, SnapshotName, Volume};
+use std::collections::BTreeSet;
 
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(super) enum Refusal {
@@ -18,12 +20,10 @@ impl From<Refusal> for ErrorBody {
     fn from(refusal: Refusal) -> Self {
         match refusal {
             Refusal::NoDate => invalid(refusal.to_string()),
-            Refusal::NameTaken(_) => Self::new(
-                ErrorCode::Conflict,
-                refusal.to_string(),
-                "choose another name with --name",
-            )
-            .because(Reason::Exists),
+            Refusal::NameTaken(_) => {
+                conflict(refusal.to_string(), "choose another name with --name")
+                    .because(Reason::Exists)
+            }
         }
     }
 }
@@ -36,29 +36,24 @@ pub(super) fn sources(
 ) -> Result<(Vec<Volume>, Vec<Snapshot>), ErrorBody> {
     let named: Vec<String> = match (&create.group, &create.sources[..]) {
         (Some(group), []) => {
-            let id = snapshots::api::groups::find(catalogue, group)?;
+            let id = groups::find(catalogue, group)?;
             catalogue.group(id).map(|snapshot| snapshot.id.to_string()).collect()
         }
         (None, [snapshot]) if snapshot.contains('@') => vec![snapshot.clone()],
         (None, names)
             if (1..=GROUP_VOLUMES_MAX).contains(&names.len()) && !names.concat().contains('@') =>
         {
-            let names: std::collections::BTreeSet<_> = names.iter().collect();
+            let names = BTreeSet::from_iter(names);
             let volumes = names.into_iter().map(|name| errors::volume_in(catalogue, name));
             return Ok((volumes.collect::<Result<_, _>>()?, Vec::new()));
         }
         _ => {
-            return Err(invalid(format!(
-                "give one snapshot, one group, or 1 to {GROUP_VOLUMES_MAX} volumes"
-            )));
+            let what = format!("give one snapshot, one group, or 1 to {GROUP_VOLUMES_MAX} volumes");
+            return Err(invalid(what));
         }
     };
-    named
-        .iter()
-        .map(|text| {
-            snapshots::api::find(catalogue, text).map(|(snapshot, volume)| (volume, snapshot))
-        })
-        .collect()
+    let found = named.iter().map(|text| find(catalogue, text));
+    found.map(|it| it.map(|(snapshot, volume)| (volume, snapshot))).collect()
 }
 
 /// The name of an unnamed backup.

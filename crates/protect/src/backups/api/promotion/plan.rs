@@ -136,10 +136,9 @@ pub(super) fn assess(
     let complete = latest.stopped && held_ms <= latest.time_ms && target_has_every_write(timeline);
     let mut prediction = describe(false, latest.time_ms.max(held_ms), complete);
     if let Some(head_ms) = timeline.unrestorable_after(latest) {
-        prediction.summary += &format!(
-            ". It has shipped writes up to {}, which need a complete base backup",
-            format_time(head_ms)
-        );
+        let time = format_time(head_ms);
+        prediction.summary +=
+            &format!(". It has shipped writes up to {time}, which need a complete base backup");
     }
     let mut remedy = Remedy::Detach;
     if let Some(problem) = timeline.problems().first().filter(|_| !complete) {
@@ -196,20 +195,16 @@ pub(super) fn without_target(
     cause: String,
 ) -> Result<Option<Promotion>, Refusal> {
     let Some(held_ms) = copied.time_ms() else {
-        return Err(Refusal::NoCopy {
-            name: name.to_owned(),
-            cause: copied.error.unwrap_or(cause),
-        });
+        let cause = copied.error.unwrap_or(cause);
+        return Err(Refusal::NoCopy { name: name.to_owned(), cause });
     };
     let mut prediction = describe(false, held_ms, false);
     prediction.summary += &format!(". It cannot take its backups over ({cause})");
+    let remedy = Remedy::RepairTarget;
     match (request.dry_run, request.accept_data_loss) {
         (true, _) => Ok(Some(prediction)),
         (false, true) => Ok(None),
-        (false, false) => Err(Refusal::WouldLoseData {
-            summary: prediction.summary,
-            remedy: Remedy::RepairTarget,
-        }),
+        (false, false) => Err(Refusal::WouldLoseData { summary: prediction.summary, remedy }),
     }
 }
 

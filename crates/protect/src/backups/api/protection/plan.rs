@@ -2,7 +2,7 @@
 //! no I/O.
 
 use crate::backups::{api::stored, detached};
-use holdfast_api::types::{ProtectionState, ProtectionStatus, TimeSpan};
+use holdfast_api::types::{ProtectionState as State, ProtectionStatus, TimeSpan};
 use holdfast_backup::{Owner, Timeline};
 use holdfast_cluster::peer::TransferReport;
 use holdfast_meta::{Catalogue, Protection, TargetName, Volume};
@@ -56,31 +56,23 @@ pub(super) fn status(
     let base_error = catalogue.backup_failure(volume, &protection.target).map(str::to_owned);
     let base_error = base_error.filter(|_| protection.needs_base);
     let error = report.as_ref().and_then(|it| it.error.clone()).or(base_error);
+    let is_superseded = has_other_owner || report.as_ref().is_some_and(|it| it.superseded);
+    let lacks_base = timeline.as_ref().is_ok_and(|it| !it.is_last_run_restorable());
     let state = match &report {
-        _ if has_other_owner || report.as_ref().is_some_and(|it| it.superseded) => {
-            ProtectionState::Superseded
-        }
-        _ if error.is_some() => ProtectionState::Behind,
-        _ if protection.needs_base => ProtectionState::Starting,
-        Some(report)
-            if report.needs_base
-                || timeline.as_ref().is_ok_and(|it| !it.is_last_run_restorable()) =>
-        {
-            ProtectionState::Starting
-        }
-        Some(report) if report.lag_ms > Some(ProtectionStatus::CURRENT_LAG_MS) => {
-            ProtectionState::Behind
-        }
-        Some(_) if has_changed => ProtectionState::Starting,
-        Some(_) if !other_lines.is_empty() => ProtectionState::Diverged,
-        Some(_) => ProtectionState::Current,
-        None if catalogue.engine_node(volume).is_some() => ProtectionState::Unknown,
+        _ if is_superseded => State::Superseded,
+        _ if error.is_some() => State::Behind,
+        _ if protection.needs_base => State::Starting,
+        Some(report) if report.needs_base || lacks_base => State::Starting,
+        Some(report) if report.lag_ms > Some(ProtectionStatus::CURRENT_LAG_MS) => State::Behind,
+        Some(_) if has_changed => State::Starting,
+        Some(_) if !other_lines.is_empty() => State::Diverged,
+        Some(_) => State::Current,
+        None if catalogue.engine_node(volume).is_some() => State::Unknown,
         // A planned switch waits for `idle`, so only a target that answers can justify it.
-        None if !timeline.as_ref().is_ok_and(|it| detached::is_shipped(volume, it)) => {
-            ProtectionState::Behind
-        }
-        None => ProtectionState::Idle,
+        None if timeline.as_ref().is_ok_and(|it| detached::is_shipped(volume, it)) => State::Idle,
+        None => State::Behind,
     };
+    let problem = timeline.map_or_else(Some, |it| it.problems().first().map(ToString::to_string));
     let gap = |pair: &[TimeSpan]| TimeSpan {
         from_ms: pair[0].until_ms + 1,
         until_ms: pair[1].from_ms.saturating_sub(1),
@@ -93,9 +85,7 @@ pub(super) fn status(
         keep_s: protection.keep_s,
         state,
         lag_ms: report.and_then(|it| it.lag_ms),
-        error: error
-            .or(timeline.map_or_else(Some, |it| it.problems().first().map(ToString::to_string)))
-            .or(diverged),
+        error: error.or(problem).or(diverged),
         gaps: restorable.windows(2).map(gap).filter(|gap| gap.from_ms <= gap.until_ms).collect(),
         restorable,
     }

@@ -1,6 +1,7 @@
 //! Decides whether a stored volume may be in use. This module performs no I/O.
 
-use holdfast_api::types::{ErrorBody, ErrorCode, PurgeStoredVolume, Reason};
+use crate::backups::api::conflict;
+use holdfast_api::types::{ErrorBody, PurgeStoredVolume, Reason};
 use holdfast_meta::{Catalogue, TargetName, Volume, VolumeName};
 use holdfast_types::VolumeId;
 
@@ -48,8 +49,7 @@ impl Refusal {
                 "give --force to delete all its backups anyway"
             }
         };
-        ErrorBody::new(ErrorCode::Conflict, format!("{subject} {self}"), remedy)
-            .because(Reason::InUse)
+        conflict(format!("{subject} {self}"), remedy).because(Reason::InUse)
     }
 }
 

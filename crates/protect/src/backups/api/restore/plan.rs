@@ -1,7 +1,8 @@
 //! Decides what a restore does with the stored state that it names.
 
+use crate::backups::api::{conflict, invalid};
 use holdfast_api::types::{
-    CreateVolume, ErrorBody, ErrorCode, Reason, RestoreVolume, StoredSettings, VolumePatch,
+    CreateVolume, ErrorBody, Reason, RestoreVolume, StoredSettings, VolumePatch,
 };
 use holdfast_cluster::{
     Cluster,
@@ -98,23 +99,21 @@ impl Refusal {
     /// The API's answer, with its code and its remedy.
     pub(super) fn answer(self, cluster: &Cluster) -> ErrorBody {
         let message = self.to_string();
-        let invalid = || ErrorBody::new(ErrorCode::Invalid, &message, "");
-        let conflict = |remedy| ErrorBody::new(ErrorCode::Conflict, &message, remedy);
-        let exists = |remedy| conflict(remedy).because(Reason::Exists);
+        let exists = |remedy| conflict(&message, remedy).because(Reason::Exists);
         match self {
             Self::SeveralStates
             | Self::Overwrite
             | Self::FailbackPreview
             | Self::FailbackPlacement
-            | Self::Future(_) => invalid(),
-            Self::TooSmall(_) => invalid().because(Reason::SmallerThanSource),
+            | Self::Future(_) => invalid(message),
+            Self::TooSmall(_) => invalid(message).because(Reason::SmallerThanSource),
             Self::Exists { could_overwrite: true, .. } => {
                 exists("choose another name with --as, or give --overwrite")
             }
             Self::Exists { .. } => exists("delete it, or choose another name with --as"),
             Self::OtherStripes(_) => exists("choose another name with --as"),
-            Self::Primary(_) => conflict("promote a standby in another cluster first"),
-            Self::OtherSectors(_) => conflict("create a new standby instead"),
+            Self::Primary(_) => conflict(message, "promote a standby in another cluster first"),
+            Self::OtherSectors(_) => conflict(message, "create a new standby instead"),
             Self::Volume(refusal) => refusal.answer(cluster),
             Self::Schedule(error) => error,
         }

@@ -3,7 +3,9 @@
 use crate::backups::{api::invalid, targets::seal_credentials};
 use holdfast_api::types::{AddBackupTarget, ErrorBody};
 use holdfast_backup::{Credentials, Key};
-use holdfast_meta::{BackupTarget, FeatureLevel, TargetKey};
+use holdfast_meta::{
+    BackupRejection, BackupTarget, Catalogue, FeatureLevel, TargetKey, TargetName,
+};
 
 const GRACE_S_DEFAULT: u64 = 86_400;
 /// The lowest accepted rate limit. Below it, one pack would take about ten minutes or more.
@@ -36,14 +38,10 @@ pub(super) fn target(
     let is_new =
         add.proxy.is_some() || matches!(add.url.split_once("://"), Some(("gs" | "azure", _)));
     let key = Key::new(bytes);
+    let url = add.url.strip_suffix('/').filter(|it| !it.ends_with('/')).unwrap_or(&add.url);
     let target = BackupTarget {
         credentials: seal_credentials(&key, &credentials(&add)?, add.proxy.as_deref()),
-        url: add
-            .url
-            .strip_suffix('/')
-            .filter(|it| !it.ends_with('/'))
-            .unwrap_or(&add.url)
-            .to_owned(),
+        url: url.to_owned(),
         endpoint: add.endpoint,
         region: add.region,
         ca_certificates: add.ca_certificates,
@@ -54,6 +52,16 @@ pub(super) fn target(
         read_only: add.read_only,
     };
     Ok((target, if is_new { FeatureLevel::V6 } else { FeatureLevel::V5 }))
+}
+
+/// A name can be added again, but only for the same URL.
+pub(super) fn check_name(
+    catalogue: &Catalogue,
+    name: &TargetName,
+    new: &BackupTarget,
+) -> Result<(), BackupRejection> {
+    let is_taken = catalogue.backup_target(name).is_ok_and(|old| old.url != new.url);
+    if is_taken { Err(BackupRejection::TargetExists(name.clone())) } else { Ok(()) }
 }
 
 fn credentials(add: &AddBackupTarget) -> Result<Credentials, Refusal> {
