@@ -9,3 +9,5 @@
 pub mod backups;
 pub mod schedules;
 pub mod snapshots;
+#[cfg(test)]
+mod tests;
