@@ -72,6 +72,10 @@ pub const QUORUM_SILENT_MS_MAX: u64 = 3000;
 /// What waits for the trash on each local disk, its volume, and when it was last asked for.
 pub type RoomRequests = BTreeMap<DiskId, (Room, VolumeName, Instant)>;
 
+/// The change that waits for each volume's replicas to move: its new size if it is a resize, and a
+/// sender whose drop tells the change's task that it has been replaced.
+pub type PendingGrowths = BTreeMap<VolumeId, (Option<u64>, tokio::sync::watch::Sender<()>)>;
+
 /// This node's membership in its cluster. Cloned handles share the same state.
 #[derive(Clone)]
 pub struct Cluster {
@@ -94,6 +98,7 @@ pub struct Cluster {
     rollback: Arc<rollback::RollbackCheck>,
     outdated: Arc<outdated::CatalogueCheck>,
     pub room_requests: Arc<parking_lot::Mutex<RoomRequests>>,
+    pub growths: Arc<parking_lot::Mutex<PendingGrowths>>,
     pub unsettled_snapshots: Arc<unsettled::UnsettledSnapshots>,
     pub restricted_processes: Arc<restricted_processes::RestrictedProcesses>,
     /// Whether this node serves NBD without TLS in a secure cluster.
@@ -138,6 +143,7 @@ impl Cluster {
             rollback: Arc::default(),
             outdated: Arc::default(),
             room_requests: Arc::default(),
+            growths: Arc::default(),
             unsettled_snapshots: Arc::default(),
             restricted_processes: Arc::default(),
             nbd_plain: config.security.nbd_plain,

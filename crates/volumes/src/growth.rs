@@ -2,21 +2,25 @@
 
 use crate::{
     creation::{both, check_size},
-    overcommit, provisioning,
+    overcommit, provisioning, settings,
     trash::room,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, Reason, ResizeVolume};
 use holdfast_cluster::{
-    Cluster, RoomFacts,
+    Cluster, PendingGrowths, RoomFacts,
     api::{errors, preconditions},
     runner::Retry,
 };
 use holdfast_meta::{
-    Command, MEMBERS_MAX, ProposeError, ReplicaMember, Volume,
+    Catalogue, Command, MEMBERS_MAX, ProposeError, ReplicaMember, SettingsPatch, Volume,
     placement::{Fit, Need},
 };
-use holdfast_types::ReplicaId;
-use std::time::Duration;
+use holdfast_types::{ReplicaId, VolumeId};
+use std::{pin::pin, time::Duration};
+use tokio::{
+    sync::{oneshot, watch},
+    time::{Instant, timeout, timeout_at},
+};
 
 /// How long a request waits for moves. With its other steps, it stays within a client's timeout.
 const REQUEST_MAX: Duration = Duration::from_secs(30);
@@ -25,6 +29,20 @@ const MOVES_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The timeout for the engine to apply a resize.
 const RESIZE_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A request that needs more room on the disks of a volume.
+pub(crate) struct Growth {
+    /// The volume as the request has found it.
+    pub(crate) volume: Volume,
+    pub(crate) expect: Expect,
+    pub(crate) change: Change,
+}
+
+pub(crate) enum Change {
+    Size(u64),
+    /// A change of settings that reserves the volume's space.
+    Settings(SettingsPatch),
+}
 
 /// Grows a volume. If it is attached, this waits for the engine to apply the new size.
 pub async fn resize(
@@ -35,22 +53,8 @@ pub async fn resize(
 ) -> Result<Option<String>, ErrorBody> {
     check_size(resize.size_bytes).map_err(|refusal| refusal.answer(cluster))?;
     let volume = preconditions::volume(cluster, name, expect).await?;
-    let command = Command::Resize { volume: volume.id, size_bytes: resize.size_bytes };
-    let (handle, held, expect) = (cluster.clone(), volume.clone(), expect.clone());
-    let grow = move || {
-        let (cluster, volume, expect, command) =
-            (handle.clone(), held.clone(), expect.clone(), command.clone());
-        async move {
-            match volume.settings.reserve {
-                true => provisioning::claim_and_propose(&cluster, &volume, &expect, command).await,
-                false => {
-                    preconditions::propose(&cluster, &volume, &expect, command).await.map(drop)
-                }
-            }
-        }
-    };
-    let after = Volume { size_bytes: resize.size_bytes, ..volume.clone() };
-    Box::pin(with_moves(cluster, after, grow)).await?;
+    let change = Change::Size(resize.size_bytes);
+    Box::pin(Growth { volume: volume.clone(), expect: expect.clone(), change }.run(cluster)).await?;
     let overcommit = overcommit::overcommit_warning(cluster, volume.id, resize.size_bytes);
     Ok(both(overcommit, Some(wait_resized(cluster, &volume, resize.size_bytes).await.to_owned())))
 }
@@ -72,52 +76,139 @@ async fn wait_resized(cluster: &Cluster, volume: &Volume, size_bytes: u64) -> &'
     "the new size takes effect when the volume's engine is serving again"
 }
 
-/// Runs `grow`, which gives a volume the size and the reservation of `after`. If some of its disks lack the
-/// room and others have it, the replicas move first. Nothing moves unless all of them then fit.
-///
-/// The growth outlasts the request, because the planner may move the replicas of the smaller volume back.
-pub(crate) async fn with_moves<F: Future<Output = Result<(), ErrorBody>> + Send + 'static>(
-    cluster: &Cluster,
-    after: Volume,
-    grow: impl Fn() -> F + Send + Sync + 'static,
-) -> Result<(), ErrorBody> {
-    let refusal = match grow().await {
-        Err(refusal) if refusal.reason == Reason::NoPlace => refusal,
-        decided => return decided,
-    };
-    let message =
-        format!("replicas of volume {} are moving to disks that have the room", after.name);
-    let remedy = "the change takes effect when they have moved; repeat the request to confirm that";
-    let pending = ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InProgress);
-    let task = tokio::spawn(move_and_grow(cluster.clone(), after, refusal, grow));
-    tokio::time::timeout(REQUEST_MAX, task).await.ok().and_then(Result::ok).unwrap_or(Err(pending))
-}
-
-async fn move_and_grow<F: Future<Output = Result<(), ErrorBody>>>(
-    cluster: Cluster,
-    after: Volume,
-    mut refusal: ErrorBody,
-    grow: impl Fn() -> F,
-) -> Result<(), ErrorBody> {
-    let mut retry = Retry::every(POLL_INTERVAL).within(MOVES_MAX).pausing_first();
-    // Each round moves one replica of each stripe, and a cancelled move may need another.
-    for _ in 0..2 * MEMBERS_MAX {
-        let facts = Box::pin(room::observe(&cluster, &[], after.settings.reserve)).await;
-        let Some(commands) = plan(&facts, &after) else { break };
-        for command in commands {
-            match cluster.propose(command).await {
-                // The set has changed, so the next round plans again.
-                Ok(_) | Err(ProposeError::Rejected(_)) => {}
-                Err(error) => return Err(errors::refused(&cluster, error)),
-            }
-        }
-        while retry.next().await && cluster.volume(after.id).is_some_and(|it| is_moving(&it)) {}
-        refusal = match grow().await {
+impl Growth {
+    /// Makes the change. If some of the volume's disks lack the room and others have it, the replicas
+    /// move first. Nothing moves unless all of them then fit.
+    ///
+    /// The growth outlasts the request, because the planner may move the replicas of the smaller volume
+    /// back. A growth that another one has replaced lasts only as long as its request waits.
+    pub(crate) async fn run(self, cluster: &Cluster) -> Result<(), ErrorBody> {
+        let refusal = match self.apply(cluster, &self.volume).await {
             Err(refusal) if refusal.reason == Reason::NoPlace => refusal,
             decided => return decided,
         };
+        let name = &self.volume.name;
+        let message = format!("replicas of volume {name} are moving to disks that have the room");
+        let turn = self.register(&mut cluster.growths.lock());
+        let (cluster, mut own_turn) = (cluster.clone(), turn.clone());
+        let (mut answer, answered) = oneshot::channel();
+        tokio::spawn(async move {
+            let dismissal = async {
+                let _ = own_turn.changed().await;
+                answer.closed().await;
+            };
+            let result = self.move_and_apply(&cluster, refusal, dismissal).await;
+            let _ = answer.send(result);
+        });
+        if let Ok(Ok(result)) = timeout(REQUEST_MAX, answered).await {
+            return result;
+        }
+        let remedy = match turn.has_changed() {
+            Ok(_) => "the change takes effect when they have moved; repeat the request to confirm that",
+            Err(_) => "another request is waiting for that too; repeat this one when they have moved",
+        };
+        Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InProgress))
     }
-    Err(refusal)
+
+    /// Replaces the volume's pending growth, unless that leads to a larger size. The returned channel
+    /// is open for as long as this growth is the pending one.
+    fn register(&self, pending: &mut PendingGrowths) -> watch::Receiver<()> {
+        let size_bytes = match self.change {
+            Change::Size(size_bytes) => Some(size_bytes),
+            Change::Settings(_) => None,
+        };
+        let (sender, turn) = watch::channel(());
+        pending.retain(|_, (_, sender)| !sender.is_closed());
+        if pending.get(&self.volume.id).is_none_or(|(other, _)| *other <= size_bytes) {
+            pending.insert(self.volume.id, (size_bytes, sender));
+        }
+        turn
+    }
+
+    /// The volume in `catalogue`, and what the change would make of it. This fails if the change would
+    /// undo a setting that has changed since the request.
+    fn outcome(&self, catalogue: &Catalogue) -> Result<(Volume, Volume), ErrorBody> {
+        let Volume { id, name, settings, .. } = &self.volume;
+        let now = catalogue.volume(*id).ok_or_else(|| errors::no_volume(name.as_str()))?;
+        let mut after = now.clone();
+        match &self.change {
+            Change::Size(size_bytes) => after.size_bytes = *size_bytes,
+            Change::Settings(patch) => patch.apply_to(&mut after.settings),
+        }
+        let mut with_later_changes = after.settings.clone();
+        SettingsPatch::between(settings, &now.settings).apply_to(&mut with_later_changes);
+        if with_later_changes != after.settings {
+            let message = format!("a later request has changed the same settings of volume {name}");
+            return Err(ErrorBody::new(ErrorCode::Conflict, message, "").because(Reason::Overtaken));
+        }
+        Ok((now.clone(), after))
+    }
+
+    async fn apply(&self, cluster: &Cluster, volume: &Volume) -> Result<(), ErrorBody> {
+        let expect = &self.expect;
+        let resize = match &self.change {
+            Change::Size(size_bytes) => Command::Resize { volume: volume.id, size_bytes: *size_bytes },
+            Change::Settings(patch) => {
+                return settings::apply(cluster, volume, expect, patch.clone()).await;
+            }
+        };
+        match volume.settings.reserve {
+            true => provisioning::claim_and_propose(cluster, volume, expect, resize).await,
+            false => preconditions::propose(cluster, volume, expect, resize).await.map(drop),
+        }
+    }
+
+    /// The `dismissal` never interrupts the change itself, which must release its claims if it fails.
+    async fn move_and_apply(
+        &self,
+        cluster: &Cluster,
+        mut refusal: ErrorBody,
+        dismissal: impl Future<Output = ()>,
+    ) -> Result<(), ErrorBody> {
+        let (deadline, mut dismissal) = (Instant::now() + MOVES_MAX, pin!(dismissal));
+        // Each round moves one replica of each stripe, and a cancelled move may need another.
+        let mut rounds = Retry::every(POLL_INTERVAL).at_most(2 * MEMBERS_MAX);
+        while rounds.next().await {
+            let (_, after) = self.outcome(&cluster.catalogue())?;
+            let has_moved = tokio::select! {
+                biased;
+                () = &mut dismissal => false,
+                has_moved = move_replicas(cluster, &after, deadline) => has_moved?,
+            };
+            if !has_moved {
+                break;
+            }
+            errors::catch_up(cluster).await?;
+            let (now, _) = self.outcome(&cluster.catalogue())?;
+            refusal = match self.apply(cluster, &now).await {
+                Err(refusal) if refusal.reason == Reason::NoPlace => refusal,
+                decided => return decided,
+            };
+        }
+        Err(refusal)
+    }
+}
+
+/// Ends the pending reservation of a volume, whose user now wants it to stay thin.
+pub(crate) fn cancel_reservation(cluster: &Cluster, volume: VolumeId) {
+    cluster.growths.lock().retain(|id, (size_bytes, _)| *id != volume || size_bytes.is_some());
+}
+
+/// Starts one round of moves, and waits for its end. Returns `false` if no move would help.
+async fn move_replicas(cluster: &Cluster, after: &Volume, until: Instant) -> Result<bool, ErrorBody> {
+    let facts = Box::pin(room::observe(cluster, &[], after.settings.reserve)).await;
+    let Some(commands) = plan(&facts, after) else { return Ok(false) };
+    for command in commands {
+        match cluster.propose(command).await {
+            // The set has changed, so the next round plans again.
+            Ok(_) | Err(ProposeError::Rejected(_)) => {}
+            Err(error) => return Err(errors::refused(cluster, error)),
+        }
+    }
+    let mut catalogues = cluster.meta.catalogue();
+    let moved = catalogues.wait_for(|now| !now.volume(after.id).is_some_and(is_moving));
+    let _ = timeout_at(until, moved).await;
+    Ok(true)
 }
 
 /// Whether a volume could become `after`, perhaps after moves or with the trash's space.
@@ -137,11 +228,8 @@ fn fit(facts: &RoomFacts, after: &Volume) -> Option<Fit> {
             > voters.len()
     });
     let (size_bytes, reserve) = (after.size_bytes, after.settings.reserve);
-    facts
-        .room()
-        .fit(Need::Growth { volume: &volume, size_bytes, reserve })
-        .ok()
-        .filter(|_| has_majority)
+    let need = Need::Growth { volume: &volume, size_bytes, reserve };
+    facts.room().fit(need).ok().filter(|_| has_majority)
 }
 
 fn is_moving(volume: &Volume) -> bool {
@@ -167,4 +255,55 @@ fn plan(facts: &RoomFacts, after: &Volume) -> Option<Vec<Command>> {
         })
     });
     Some(Vec::from_iter(commands)).filter(|it| !it.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_fixtures::{VOLUME, after};
+
+    fn growth(change: Change) -> Growth {
+        Growth { volume: after(&[]).1, expect: Expect::default(), change }
+    }
+
+    fn patch(replicas: Option<u8>, keep_local: Option<bool>) -> SettingsPatch {
+        let counts = replicas.map(|it| (it, Some(1)));
+        SettingsPatch { counts, keep_local, ..SettingsPatch::default() }
+    }
+
+    #[test]
+    fn a_newer_growth_replaces_an_older_one_unless_that_is_larger() {
+        let change = |size: Option<u64>| size.map_or(Change::Settings(patch(None, None)), Change::Size);
+        for (older, newer, is_replaced) in [
+            (Some(2), Some(2), true),
+            (Some(2), Some(3), true),
+            (Some(2), Some(1), false),
+            (Some(2), None, false),
+            (None, None, true),
+            (None, Some(1), true),
+        ] {
+            let mut pending = PendingGrowths::new();
+            let turns = [older, newer].map(|it| growth(change(it)).register(&mut pending));
+            let are_pending = turns.map(|it| it.has_changed().is_ok());
+            assert_eq!(are_pending, [!is_replaced, is_replaced], "{older:?}, then {newer:?}");
+            let later = growth(change(None)).register(&mut pending);
+            assert!(later.has_changed().is_ok(), "a growth that has ended replaces nothing");
+        }
+    }
+
+    #[test]
+    fn a_late_growth_does_not_undo_a_later_change() {
+        let two_replicas = || Change::Settings(patch(Some(2), None));
+        for (change, later, goes_ahead) in [
+            (two_replicas(), patch(None, None), true),
+            (two_replicas(), patch(Some(2), None), true),
+            (two_replicas(), patch(None, Some(true)), true),
+            (two_replicas(), patch(Some(1), None), false),
+            (Change::Size(1 << 31), patch(Some(1), None), true),
+        ] {
+            let later = Command::ChangeSettings { volume: VOLUME, patch: Box::new(later) };
+            let (catalogue, _) = after(std::slice::from_ref(&later));
+            assert_eq!(growth(change).outcome(&catalogue).is_ok(), goes_ahead, "{later:?}");
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 pub(crate) mod plan;
 
-use crate::{creation::Refusal, growth, provisioning};
+use crate::{creation::Refusal, growth::{self, Change, Growth}, provisioning};
 use holdfast_api::types::{ErrorBody, Expect, VolumePatch};
 use holdfast_cluster::{
     Cluster,
@@ -19,14 +19,15 @@ pub async fn change(
     wanted: &VolumePatch,
 ) -> Result<Plan, ErrorBody> {
     let plan = observe_and_plan(cluster, name, expect, wanted).await?;
-    let request = (cluster.clone(), plan.after.clone(), expect.clone(), plan.entry.clone());
-    let change = move || {
-        let (cluster, volume, expect, patch) = request.clone();
-        async move { apply(&cluster, &volume, &expect, patch).await }
-    };
-    match plan.patch.reserve == Some(true) {
-        true => Box::pin(growth::with_moves(cluster, plan.after.clone(), change)).await?,
-        false => change().await?,
+    let (volume, entry) = (plan.before.clone(), plan.entry.clone());
+    if plan.patch.reserve == Some(true) {
+        let growth = Growth { volume, expect: expect.clone(), change: Change::Settings(entry) };
+        Box::pin(growth.run(cluster)).await?;
+    } else {
+        apply(cluster, &plan.after, expect, entry).await?;
+    }
+    if wanted.reserve == Some(false) {
+        growth::cancel_reservation(cluster, plan.after.id);
     }
     Ok(plan)
 }

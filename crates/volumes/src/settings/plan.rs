@@ -14,6 +14,7 @@ pub struct Plan {
     pub patch: SettingsPatch,
     /// What to propose. It has all labels of the request, so that a concurrent request cannot split them.
     pub(crate) entry: SettingsPatch,
+    pub(crate) before: Volume,
     /// The volume after the change.
     pub after: Volume,
 }
@@ -39,7 +40,7 @@ pub(crate) fn plan(
         labels: patch.labels.as_ref().map(|_| wanted.labels.clone()),
         ..patch.clone()
     };
-    Ok(Plan { patch, entry, after })
+    Ok(Plan { patch, entry, before: volume.clone(), after })
 }
 
 /// Checks that the replicas of `volume`, or of its clone, can move to where `settings` want them.
