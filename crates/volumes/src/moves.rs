@@ -10,7 +10,7 @@ use holdfast_cluster::{
     api::{errors, preconditions},
     runner::Retry,
 };
-use holdfast_meta::{Command, CommandOutcome, Volume};
+use holdfast_meta::{Command, CommandOutcome, ProposeError, Volume};
 use holdfast_types::NodeId;
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ pub async fn move_engine(
     let volume = preconditions::volume(cluster, name, expect).await?;
     let to = errors::node(cluster, Some(&wanted.node))?;
     errors::check_key(cluster, to, &volume).await?;
-    observe::check(cluster, &volume, plan::needs_of_move(&cluster.catalogue(), &volume, to))
-        .await?;
+    let needs = plan::needs_of_move(&cluster.catalogue(), &volume, to);
+    observe::check(cluster, &volume, needs).await?;
     let command = Command::MoveEngine { volume: volume.id, to };
     preconditions::propose(cluster, &volume, expect, command).await?;
     let mut retry = Retry::every(POLL_INTERVAL).within(MOVE_MAX);
@@ -42,14 +42,26 @@ pub async fn move_engine(
         }
     }
     let delay = Box::pin(observe::delay(cluster, &volume, to)).await;
-    if let Some(command) = plan::withdrawal(&cluster.catalogue(), &volume, to, &delay)
-        && let Ok(CommandOutcome::Volume(now)) = cluster.propose(command).await
+    let withdrawal = match plan::withdrawal(&cluster.catalogue(), &volume, to, &delay) {
+        Some(command) => withdraw(cluster, &volume, to, command).await,
+        None => Ok(()),
+    };
+    Err(plan::timed_out(&cluster.catalogue(), &volume, to, &delay, withdrawal.is_err()).into())
+}
+
+async fn withdraw(
+    cluster: &Cluster,
+    volume: &Volume,
+    to: NodeId,
+    withdrawal: Command,
+) -> Result<(), ProposeError> {
+    if let CommandOutcome::Volume(now) = cluster.propose(withdrawal).await?
         && now.attached.is_some_and(|it| it.node == to)
     {
         // The handover came first, so the withdrawal would move the engine back.
         let _ = cluster.propose(Command::MoveEngine { volume: volume.id, to }).await;
     }
-    Err(plan::timed_out(&cluster.catalogue(), &volume, to, &delay).into())
+    Ok(())
 }
 
 /// Refuses to take a volume from an engine that serves it for a node that could not. Any node may

@@ -52,8 +52,19 @@ pub(super) enum Refusal {
     Detached,
     #[error("the engine of {volume} is on {node} but is not serving yet")]
     NotServing { volume: VolumeName, node: String, lagging: Option<String> },
-    #[error("the engine of {volume} is still on {node}{}", if *is_withdrawn { ", and the move is cancelled" } else { "" })]
-    NotMoved { volume: VolumeName, node: String, lagging: Option<String>, is_withdrawn: bool },
+    #[error("the engine of {volume} is still on {node}{fate}")]
+    NotMoved { volume: VolumeName, node: String, lagging: Option<String>, fate: Fate },
+}
+
+/// What becomes of a move that has timed out.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum Fate {
+    #[error("")]
+    Pending,
+    #[error(", and the move is cancelled")]
+    Withdrawn,
+    #[error(", and the move may still happen, because it could not be cancelled")]
+    NotWithdrawn,
 }
 
 impl From<Refusal> for ErrorBody {
@@ -77,7 +88,7 @@ impl From<Refusal> for ErrorBody {
                 Timeout,
                 &format!("the metadata store of {node} hangs or lags; see `holdfast explain`"),
             ),
-            NotMoved { is_withdrawn: true, .. } => error(Timeout, stays),
+            NotMoved { fate: Fate::Withdrawn, .. } => error(Timeout, stays),
             NotServing { .. } | NotMoved { .. } => error(
                 Timeout,
                 "the engine moves once both nodes are reachable and its in-flight requests have \
@@ -171,16 +182,21 @@ pub(super) fn timed_out(
     volume: &Volume,
     to: NodeId,
     delay: &Delay,
+    has_withdrawal_failed: bool,
 ) -> Refusal {
     let Some(at) = catalogue.volume(volume.id).and_then(|it| it.attached) else {
         return Refusal::Detached;
     };
-    let (is_withdrawn, volume) = (catalogue.moves_to(volume.id) != Some(to), volume.name.clone());
-    let node = name_in(catalogue, at.node);
+    let fate = match catalogue.moves_to(volume.id) == Some(to) {
+        false => Fate::Withdrawn,
+        true if has_withdrawal_failed => Fate::NotWithdrawn,
+        true => Fate::Pending,
+    };
+    let (volume, node) = (volume.name.clone(), name_in(catalogue, at.node));
     let lagging = delay.lagging.first().map(|it| name_in(catalogue, *it));
     match at.node == to {
         true => Refusal::NotServing { volume, node, lagging },
-        false => Refusal::NotMoved { volume, node, lagging, is_withdrawn },
+        false => Refusal::NotMoved { volume, node, lagging, fate },
     }
 }
 
@@ -206,6 +222,21 @@ mod tests {
         assert_eq!(needs_of_takeover(&volume, n2, n1), [Need::Present(n2), stores(n1)]);
         assert_eq!(needs_of_takeover(&after(&[]).1, n2, n2), []);
         assert_eq!(needs_of_new_user(&catalogue, &volume, n1), []);
+    }
+
+    #[test]
+    fn the_error_says_if_a_move_may_still_happen() {
+        let moved = Command::MoveEngine { volume: VOLUME, to: node(2) };
+        let pending = after(&[Command::attach(VOLUME, node(1)), moved]);
+        let delay = Delay { lagging: [node(2)].into(), is_target_silent: false };
+        for ((catalogue, volume), has_withdrawal_failed, end) in [
+            (attached(1), false, "n1, and the move is cancelled"),
+            (pending.clone(), false, "still on n1"),
+            (pending, true, "the move may still happen, because it could not be cancelled"),
+        ] {
+            let refusal = timed_out(&catalogue, &volume, node(2), &delay, has_withdrawal_failed);
+            assert!(refusal.to_string().ends_with(end), "{refusal}");
+        }
     }
 
     #[test]
