@@ -5,10 +5,9 @@ use super::{
     Request, both,
     disks::{healthy_disks, survey},
     plan::{self, Facts, Need, Survey, Unplanned},
-    required_level, wait_ready,
+    default_replicas, proposal, request::check_completion, required_level, wait_ready,
 };
 use crate::{
-    creation::{default_replicas, proposal},
     overcommit, settings,
     trash::room::{self, Opening, Wanted},
 };
@@ -124,19 +123,18 @@ async fn observe_and_plan(
         wrapped_key: None,
     };
     loop {
-        match plan::plan(request, settings, &facts) {
+        let need = match plan::plan(request, settings, &facts) {
             Ok(new) => return Ok(new),
             Err(Unplanned::Refused(refusal)) => return Err(refusal.answer(cluster)),
-            Err(Unplanned::Needs(Need::WorkingDisks)) => {
+            Err(Unplanned::Needs(need)) => need,
+        };
+        match need {
+            Need::WorkingDisks => {
                 facts.working_disks = Some(healthy_disks(cluster, cluster.node_ids()).await);
             }
-            Err(Unplanned::Needs(Need::Survey(nodes))) => {
-                survey(cluster, nodes, &mut facts.survey).await;
-            }
-            Err(Unplanned::Needs(Need::Room)) => {
-                facts.room = Some(Box::pin(room::observe(cluster, &[], true)).await);
-            }
-            Err(Unplanned::Needs(Need::Key)) => {
+            Need::Survey(nodes) => survey(cluster, nodes, &mut facts.survey).await,
+            Need::Room => facts.room = Some(Box::pin(room::observe(cluster, &[], true)).await),
+            Need::Key => {
                 let key = volume_keys::generate(security, id).await;
                 let key = key.map_err(|it| ErrorBody::new(ErrorCode::Conflict, it.to_string(), ""));
                 facts.wrapped_key = Some(key?);
@@ -181,6 +179,7 @@ pub async fn complete(
     held: &Volume,
     lacking: SettingsPatch,
 ) -> Result<Option<String>, ErrorBody> {
+    check_completion(held, &lacking, cluster.meta.feature_level()).map_err(|it| it.answer(cluster))?;
     settings::apply(cluster, held, &Expect::default(), lacking).await?;
     wait_ready(cluster, held.id).await
 }
@@ -200,8 +199,6 @@ async fn report(
              accept replicas now; the rest is built when more nodes do"
         )
     });
-    Ok(both(
-        degraded,
-        both(overcommit::overcommit_warning(cluster, id, volume.size_bytes), missing),
-    ))
+    let overcommit = overcommit::overcommit_warning(cluster, id, volume.size_bytes);
+    Ok(both(degraded, both(overcommit, missing)))
 }

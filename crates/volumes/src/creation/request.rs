@@ -104,11 +104,9 @@ pub fn compare(
         least < held.min_replicas() || least > held.min_replicas() && !create.allow_degraded
     };
     let mut differing = SettingsPatch::between(has, &asked);
+    let final_counts = is_unfinished.then_some((asked.replicas, has.min_replicas));
     let lacking = SettingsPatch {
-        counts: differing
-            .counts
-            .take()
-            .and(is_unfinished.then_some((asked.replicas, has.min_replicas))),
+        counts: differing.counts.take().and(final_counts),
         ..take_lacking(&mut differing, has)
     };
     let is_thin = differing.reserve.take() == Some(true);
@@ -147,4 +145,18 @@ pub fn take_lacking(differing: &mut SettingsPatch, has: &VolumeSettings) -> Sett
         labels: differing.labels.take_if(|it| it.keys().all(|key| !has.labels.contains_key(key))),
         ..SettingsPatch::default()
     }
+}
+
+/// Refuses to give an existing volume a lock or labels from feature level 9 on. A creation is one entry
+/// there, so a volume that lacks them was created by a different request.
+pub(super) fn check_completion(
+    held: &Volume,
+    lacking: &SettingsPatch,
+    level: FeatureLevel,
+) -> Result<(), Refusal> {
+    let is_different = lacking.labels.is_some() || lacking.deletion_protection.is_some();
+    if is_different && level >= FeatureLevel::V9 {
+        return Err(Refusal::Exists(held.name.clone(), Difference::Settings));
+    }
+    Ok(())
 }

@@ -3,6 +3,7 @@
 use super::{
     Difference, Refusal, Request,
     plan::{Facts, Need, Survey, Unplanned, plan},
+    request::check_completion,
 };
 use crate::settings;
 use holdfast_api::types::CreateVolume;
@@ -161,6 +162,22 @@ fn a_repeated_creation_must_match_except_for_what_it_can_complete() {
             expected.map_err(|it| Refusal::Exists(held.name.clone(), it)),
             "{fields}"
         );
+    }
+}
+
+#[test]
+fn from_level_9_on_a_repeated_creation_adds_no_label_and_no_lock() {
+    let (_, held) = cluster_with(json!({ "labels": { "a": "b" } }));
+    for (fields, is_same_volume) in [
+        (json!({ "labels": { "a": "b" } }), true),
+        (json!({ "local": true, "qos": { "max_iops": 1000 } }), true),
+        (json!({ "labels": { "c": "d" } }), false),
+        (json!({ "deletion_protection": true }), false),
+    ] {
+        let lacking = request(fields.clone()).repeat(&held).unwrap();
+        let accepts = |level| check_completion(&held, &lacking, level).is_ok();
+        assert!(accepts(FeatureLevel::V8), "{fields}");
+        assert_eq!(accepts(FeatureLevel::V9), is_same_volume, "{fields}");
     }
 }
 
