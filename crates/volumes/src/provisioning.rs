@@ -5,7 +5,7 @@ use holdfast_cluster::{
     Cluster,
     api::{errors, preconditions},
 };
-use holdfast_meta::{Command, FeatureLevel, ProvisioningChange, Rejected, Volume};
+use holdfast_meta::{Command, FeatureLevel, ProposeError, ProvisioningChange, Rejected, Volume};
 use holdfast_types::VolumeId;
 use std::collections::BTreeSet;
 
@@ -20,6 +20,21 @@ pub(crate) async fn claim_and_propose(
     let claims = cluster.claim_for(volume.id, &command).await;
     let claims = claims.map_err(|it| errors::refused(cluster, it.into()))?;
     let result = preconditions::propose(cluster, volume, expect, command).await;
+    if result.is_err() {
+        claims.release(cluster).await;
+    }
+    result.map(drop)
+}
+
+/// Like [`claim_and_propose`], without preconditions. The `spared` volumes do not give way to the claim.
+pub(crate) async fn propose_claimed(
+    cluster: &Cluster,
+    volume: VolumeId,
+    command: Command,
+    spared: BTreeSet<VolumeId>,
+) -> Result<(), ProposeError> {
+    let claims = cluster.claim_sparing(volume, &command, spared).await?;
+    let result = cluster.propose(command).await;
     if result.is_err() {
         claims.release(cluster).await;
     }
@@ -52,14 +67,8 @@ pub async fn reserve_restored(
         let volume = errors::volume(cluster, name)?;
         errors::require_level(cluster, FeatureLevel::V8).await?;
         let command = Command::Provisioning(ProvisioningChange::Reserve(volume.id, true));
-        let claims = cluster.claim_sparing(volume.id, &command, spared).await;
-        let claims = claims.map_err(|it| errors::refused(cluster, it.into()))?;
-        let result = cluster.propose(command).await;
-        if result.is_err() {
-            claims.release(cluster).await;
-        }
+        let result = propose_claimed(cluster, volume.id, command, spared).await;
         result.map_err(|error| errors::refused(cluster, error))
     };
-    let reserved = reserve.await;
-    reserved.err().map(|it| format!("its space is no longer reserved, because {}", it.message))
+    reserve.await.err().map(|it| format!("its space is no longer reserved, because {}", it.message))
 }

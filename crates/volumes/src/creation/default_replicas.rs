@@ -4,7 +4,7 @@
 //! too few do, the volume starts degraded and the repair controller completes it.
 
 use holdfast_cluster::Cluster;
-use holdfast_meta::{Catalogue, MEMBERS_MAX, placement};
+use holdfast_meta::{Catalogue, Drive, MEMBERS_MAX, placement};
 use std::collections::BTreeSet;
 
 /// The smallest count that tolerates the loss of a node without a pause.
@@ -19,11 +19,14 @@ pub(crate) fn wanted(cluster: &Cluster, catalogue: &Catalogue) -> u8 {
 
 /// The replica count that the volume can start with.
 pub(crate) fn available(catalogue: &Catalogue) -> u8 {
-    let disks = catalogue.drives().filter(|drive| !drive.draining);
-    let nodes = disks.map(|drive| drive.node).filter(|node| {
-        catalogue.node(*node).is_some_and(|it| placement::admission(it).accepts(false))
-    });
-    nodes.collect::<BTreeSet<_>>().len().clamp(1, MEMBERS_MAX) as u8
+    let drives = catalogue.drives().filter(|drive| is_in_service(catalogue, drive));
+    BTreeSet::from_iter(drives.map(|drive| drive.node)).len().clamp(1, MEMBERS_MAX) as u8
+}
+
+/// Whether `drive` takes new replicas if it has the space.
+pub(super) fn is_in_service(catalogue: &Catalogue, drive: &Drive) -> bool {
+    let node = catalogue.node(drive.node);
+    !drive.draining && node.is_some_and(|it| placement::admission(it).accepts(false))
 }
 
 /// The replica count that a volume with `allow_degraded` starts with: the highest that `fits`, but

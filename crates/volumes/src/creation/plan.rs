@@ -3,8 +3,7 @@
 //! Asking nodes is slow in a large cluster, so a plan starts from the catalogue alone, and names each
 //! further fact that it needs.
 
-use super::{Refusal, Request};
-use crate::creation::default_replicas;
+use super::{Refusal, Request, default_replicas};
 use holdfast_cluster::{BrokenPaths, RoomFacts};
 use holdfast_meta::{
     Catalogue, Command, Creation, Drive, FillLimits, MEMBERS_MAX, NewVolume, PartRef, Rejected,
@@ -215,7 +214,7 @@ impl Facts<'_> {
     fn are_sound(&self, members: &[ReplicaMember], size_bytes: u64) -> bool {
         let Self { catalogue, survey, .. } = self;
         // No other choice has room for a replica that is larger than every disk.
-        let may_fit = catalogue.drives().any(|disk| size_bytes <= disk.capacity_bytes);
+        let may_fit = catalogue.drives().any(|drive| size_bytes <= drive.capacity_bytes);
         let has_room = |disk: DiskId| {
             let here = members.iter().filter(|it| it.disk.drive() == disk.drive()).count();
             let bytes = size_bytes.saturating_mul(here as u64);
@@ -231,10 +230,7 @@ impl Facts<'_> {
 
     fn blame_full_disks(&self, cause: Rejected) -> Refusal {
         let is_full = |drive: &&Drive| {
-            self.catalogue
-                .node(drive.node)
-                .is_some_and(|it| placement::admission(it).accepts(false))
-                && !drive.draining
+            default_replicas::is_in_service(self.catalogue, drive)
                 && !drive.parts().any(|disk| self.is_open(disk))
         };
         match self.catalogue.drives().filter(is_full).count() {

@@ -1,11 +1,11 @@
 //! Proposes the creation of a volume.
 
+use crate::provisioning::propose_claimed;
 use holdfast_api::types::ErrorBody;
-use holdfast_cluster::{Cluster, PROPOSE_MAX, api::errors};
+use holdfast_cluster::{Cluster, PROPOSE_MAX, api::errors, runner::Retry};
 use holdfast_meta::{Command, Creation, ProposeError};
-use holdfast_types::{Backoff, VolumeId};
-use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::timeout;
 
 /// The first delay before repeating a proposal that the metadata group did not answer.
 const RETRY_FIRST: Duration = Duration::from_millis(100);
@@ -26,7 +26,7 @@ pub async fn propose(
     }
     let proposer = cluster.clone();
     let created = tokio::spawn(async move {
-        claim_and_create(&proposer, id, create).await?;
+        propose_claimed(&proposer, id, create, BTreeSet::new()).await?;
         Ok(tokio::spawn(propose_all(proposer, further)))
     });
     let created = created.await.unwrap_or(Err(ProposeError::Unknown));
@@ -40,29 +40,12 @@ pub async fn propose(
     })
 }
 
-async fn claim_and_create(
-    cluster: &Cluster,
-    id: VolumeId,
-    create: Command,
-) -> Result<(), ProposeError> {
-    let claims = cluster.claim_for(id, &create).await?;
-    let created = cluster.propose(create).await;
-    if created.is_err() {
-        claims.release(cluster).await;
-    }
-    created.map(drop)
-}
-
 /// Repeats each command until the metadata group has decided it.
 async fn propose_all(cluster: Cluster, commands: Vec<Command>) -> Result<(), ProposeError> {
+    let is_undecided = |it: &_| matches!(it, ProposeError::Unavailable(_) | ProposeError::Unknown);
     for command in commands {
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
-        while let Err(error) = cluster.propose(command.clone()).await {
-            if !matches!(error, ProposeError::Unavailable(_) | ProposeError::Unknown) {
-                return Err(error);
-            }
-            sleep(backoff.next_delay()).await;
-        }
+        let retry = Retry::backoff(RETRY_FIRST, RETRY_MAX);
+        retry.run(is_undecided, || cluster.propose(command.clone())).await?;
     }
     Ok(())
 }

@@ -1,11 +1,11 @@
 //! Asks whether a new volume would fit, and lets the trash give way to it.
 
 use super::unrestored_on;
-use crate::repair::RepairController;
+use crate::repair::observe_cluster;
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
-use holdfast_cluster::{Cluster, RoomFacts, api::errors, peer::Room};
+use holdfast_cluster::{Cluster, RoomFacts, api::errors, peer::Room, runner::Retry};
 use holdfast_meta::{
-    Catalogue, Command, Fullness, InitialSetting, MEMBERS_MAX, PartRef, Rejected, Volume,
+    Catalogue, Command, FeatureLevel, Fullness, InitialSetting, MEMBERS_MAX, PartRef, Rejected, Volume,
     VolumeName,
     placement::{self, Fit, Need, PlacementRequest, Wishes},
     planner::Refusal,
@@ -53,40 +53,47 @@ impl Opening {
         (name, settings): (&VolumeName, &[InitialSetting]),
         request: PlacementRequest<'_>,
     ) -> Arc<Catalogue> {
-        let began = Instant::now();
-        let request = PlacementRequest { replicas: self.replicas, ..request };
-        let restore = settings.iter().find_map(|it| match it {
-            InitialSetting::Spare(spared) => Some(Room::Restore(spared.clone())),
-            _ => None,
-        });
-        // Older nodes do not know the request of a restore.
-        let restore =
-            restore.filter(|_| cluster.meta.feature_level() >= holdfast_meta::FeatureLevel::V9);
-        let room = restore.unwrap_or(Room::Replica(0));
+        let (began, mut poll) = (Instant::now(), Retry::every(POLL_INTERVAL).pausing_first());
+        let room = room_request(settings, cluster.meta.feature_level());
         loop {
             let catalogue = cluster.catalogue();
-            let is_open = |disk: PartRef<'_>| placement::accepts(&catalogue, disk, false);
-            let has_open_part = |it: PartRef<'_>| it.drive.parts().any(is_open);
-            let is_closed =
-                |disk: &DiskId| catalogue.part(*disk).is_some_and(|it| !has_open_part(it));
-            let closed: Vec<_> = self.disks.iter().copied().filter(is_closed).collect();
-            let works = |disk: PartRef<'_>| {
-                self.working.contains(&disk.id) && (is_open(disk) || closed.contains(&disk.id))
-            };
-            // Another disk may have closed meanwhile, so that the trash would give way in vain.
-            let is_in_vain = placement::check(&catalogue, request, &works).is_err();
-            let is_ready = |disk: PartRef<'_>| self.working.contains(&disk.id) && is_open(disk);
-            let fits =
-                self.takes_any_disk && placement::check(&catalogue, request, &is_ready).is_ok();
-            if closed.is_empty() || fits || is_in_vain || began.elapsed() > WAIT_MAX {
+            let awaited = self.awaited(&catalogue, request);
+            if awaited.is_empty() || began.elapsed() > WAIT_MAX {
                 return catalogue;
             }
-            for disk in closed {
+            for disk in awaited {
                 cluster.request_room(disk, room.clone(), name).await;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            poll.next().await;
         }
     }
+
+    /// The disks whose trash must still give way. There are none if that is needless, or in vain.
+    fn awaited(&self, catalogue: &Catalogue, request: PlacementRequest<'_>) -> Vec<DiskId> {
+        let request = PlacementRequest { replicas: self.replicas, ..request };
+        let is_open = |disk: PartRef<'_>| placement::accepts(catalogue, disk, false);
+        let has_open_part = |it: PartRef<'_>| it.drive.parts().any(is_open);
+        let is_closed = |disk: &DiskId| catalogue.part(*disk).is_some_and(|it| !has_open_part(it));
+        let closed: Vec<_> = self.disks.iter().copied().filter(is_closed).collect();
+        let fits_with = |opened: &[DiskId]| {
+            let is_usable = |disk: PartRef<'_>| {
+                self.working.contains(&disk.id) && (is_open(disk) || opened.contains(&disk.id))
+            };
+            placement::check(catalogue, request, &is_usable).is_ok()
+        };
+        // Another disk may have closed meanwhile, so that the trash would give way in vain.
+        let is_in_vain = !fits_with(&closed);
+        if is_in_vain || self.takes_any_disk && fits_with(&[]) { Vec::new() } else { closed }
+    }
+}
+
+/// What a new volume with these `settings` asks of a disk. Older nodes do not know the request of a restore.
+fn room_request(settings: &[InitialSetting], level: FeatureLevel) -> Room {
+    let restore = settings.iter().find_map(|it| match it {
+        InitialSetting::Spare(spared) => Some(Room::Restore(spared.clone())),
+        _ => None,
+    });
+    restore.filter(|_| level >= FeatureLevel::V9).unwrap_or(Room::Replica(0))
 }
 
 /// The facts for a request that first takes `snapshots`, and that may `reserve` space itself.
@@ -98,7 +105,7 @@ pub(crate) async fn observe(cluster: &Cluster, snapshots: &[Volume], reserve: bo
         reserve || copies.any(|it| it.disk.drive() == drive)
     };
     let (mut observed, reservable) = tokio::join!(
-        Box::pin(RepairController::observe_cluster(cluster, cluster.rules, &catalogue)),
+        Box::pin(observe_cluster(cluster, &catalogue)),
         cluster.reservable(snapshots, is_asked)
     );
     // A running restore may close a disk before the trash has opened the others.
@@ -116,17 +123,12 @@ pub async fn require_for_clone(
     (source, takes_snapshot): (&Volume, bool),
     need: Need<'_>,
 ) -> Result<Fit, ErrorBody> {
-    let reserve = need.reserves();
-    let has_choice =
-        matches!(need, Need::Clone { replicas, .. } if replicas < source.settings.replicas);
-    let is_limited = reserve || cluster.catalogue().overcommit_percent().is_some();
-    // Without a trash, the clone's own steps refuse it at no cost.
-    if !is_limited || cluster.catalogue().trash().next().is_none() && !has_choice {
+    if !is_worth_checking(&cluster.catalogue(), source, need) {
         return Ok(Fit::default());
     }
     let takes_snapshot = takes_snapshot && source.has_reserved_space();
     let snapshots = Vec::from_iter(takes_snapshot.then(|| source.clone()));
-    let fit = Box::pin(RoomFacts::fit(|| observe(cluster, &snapshots, reserve), need)).await;
+    let fit = Box::pin(RoomFacts::fit(|| observe(cluster, &snapshots, need.reserves()), need)).await;
     // A new volume may start on a disk that is unavailable.
     if !takes_snapshot && fit.as_ref().is_err_and(|it| it.nearest() == Some(Refusal::Unavailable)) {
         return Ok(Fit::default());
@@ -144,35 +146,58 @@ pub async fn require_for_clone(
     })
 }
 
+/// Without a trash, the own steps of a clone of `source` refuse it at no cost.
+fn is_worth_checking(catalogue: &Catalogue, source: &Volume, need: Need<'_>) -> bool {
+    let has_choice =
+        matches!(need, Need::Clone { replicas, .. } if replicas < source.settings.replicas);
+    let is_limited = need.reserves() || catalogue.overcommit_percent().is_some();
+    is_limited && (has_choice || catalogue.trash().next().is_some())
+}
+
 /// Finds the disks on which the trash would have to give way. It changes nothing.
 pub(crate) async fn opening(cluster: &Cluster, wanted: Wanted<'_>) -> Option<Opening> {
-    let (catalogue, Wanted { request, fewest, stripes, reserve }) = (cluster.catalogue(), wanted);
-    let is_open = |disk: PartRef<'_>| placement::accepts(&catalogue, disk, false);
-    let takes_any_disk = !reserve && catalogue.overcommit_percent().is_none();
-    if catalogue.trash().next().is_none()
-        || usize::from(request.replicas) > MEMBERS_MAX
-        || catalogue.parts().all(|it| it.fullness == Fullness::Normal)
-        || takes_any_disk && placement::check(&catalogue, request, &is_open).is_ok()
-    {
+    let catalogue = cluster.catalogue();
+    if !wanted.may_need_trash(&catalogue) {
         return None;
     }
-    let fit = |room: placement::Room<'_>| {
-        let replicas = room.most_replicas(request, fewest)?;
-        let (request, wishes) =
-            (PlacementRequest { replicas, ..request }, Wishes { reserve, ..Wishes::default() });
-        Some((replicas, room.fit(Need::Volume { request, stripes, wishes }).ok()?.gives_way))
-    };
     let patience = |facts: &RoomFacts, measure_max| {
-        let [now, at_best] = [facts.room(), facts.at_best()].map(|it| fit(it).map(|it| it.0));
+        let [now, at_best] = [facts.room(), facts.at_best()].map(|it| wanted.fit(it).map(|it| it.0));
         if now < at_best { measure_max } else { Duration::ZERO }
     };
-    let facts = Box::pin(RoomFacts::settled(|| observe(cluster, &[], reserve), patience)).await;
-    let (replicas, drives) = fit(facts.room())?;
-    let disks = Vec::from_iter(drives.into_iter().flat_map(|it| it.parts()));
-    let mut catalogue = Catalogue::clone(&facts.catalogue);
-    for &disk in &disks {
-        catalogue.apply(&Command::NoteFullness { disk, fullness: Fullness::Normal }).ok()?;
+    let settled = RoomFacts::settled(|| observe(cluster, &[], wanted.reserve), patience);
+    wanted.opening(Box::pin(settled).await, wanted.takes_any_disk(&catalogue))
+}
+
+impl Wanted<'_> {
+    fn takes_any_disk(self, catalogue: &Catalogue) -> bool {
+        !self.reserve && catalogue.overcommit_percent().is_none()
     }
-    let working = facts.observed.spaces.into_keys().collect();
-    (!disks.is_empty()).then_some(Opening { disks, replicas, catalogue, working, takes_any_disk })
+
+    fn may_need_trash(self, catalogue: &Catalogue) -> bool {
+        let is_open = |disk: PartRef<'_>| placement::accepts(catalogue, disk, false);
+        let fits_open_disks = || placement::check(catalogue, self.request, &is_open).is_ok();
+        catalogue.trash().next().is_some()
+            && usize::from(self.request.replicas) <= MEMBERS_MAX
+            && catalogue.parts().any(|it| it.fullness != Fullness::Normal)
+            && !(self.takes_any_disk(catalogue) && fits_open_disks())
+    }
+
+    /// The most replicas that fit, and how they do.
+    fn fit(self, room: placement::Room<'_>) -> Option<(u8, Fit)> {
+        let Self { request, fewest, stripes, reserve } = self;
+        let request = PlacementRequest { replicas: room.most_replicas(request, fewest)?, ..request };
+        let wishes = Wishes { reserve, ..Wishes::default() };
+        Some((request.replicas, room.fit(Need::Volume { request, stripes, wishes }).ok()?))
+    }
+
+    fn opening(self, facts: RoomFacts, takes_any_disk: bool) -> Option<Opening> {
+        let (replicas, fit) = self.fit(facts.room())?;
+        let disks = Vec::from_iter(fit.gives_way.into_iter().flat_map(|it| it.parts()));
+        let mut catalogue = Catalogue::clone(&facts.catalogue);
+        for &disk in &disks {
+            catalogue.apply(&Command::NoteFullness { disk, fullness: Fullness::Normal }).ok()?;
+        }
+        let working = facts.observed.spaces.into_keys().collect();
+        (!disks.is_empty()).then_some(Opening { disks, replicas, catalogue, working, takes_any_disk })
+    }
 }
