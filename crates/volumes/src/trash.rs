@@ -6,6 +6,7 @@ pub mod expiry;
 pub mod forecast;
 mod gate;
 mod hearing;
+mod plan;
 pub mod room;
 pub mod space;
 
@@ -61,19 +62,14 @@ pub(crate) async fn purge(
         Evidence::CatalogueLimit => "early, because the catalogue is nearly full".to_owned(),
         Evidence::Space(demand) => format!("early, because {}", cause(cluster, demand)),
     };
-    let snapshots = cluster
-        .catalogue()
-        .snapshots_of(volume.id)
-        .filter(|it| it.is_of_class())
-        .map(|it| it.id)
-        .collect();
+    let catalogue = cluster.catalogue();
+    let of_classes = catalogue.snapshots_of(volume.id).filter(|it| it.is_of_class());
+    let snapshots = of_classes.map(|it| it.id).collect();
     let purge = TrashChange::Purge { volume: volume.id, version: volume.trash_version, snapshots };
     cluster.propose(Command::Trash(purge)).await?;
-    tracing::info!(volume = %volume.id, name = %volume.name, "purged from the trash {cause}");
-    cluster.events.record(format!(
-        "volume {}: purged from the trash {cause}; its id was {}",
-        volume.name, volume.id
-    ));
+    let Volume { id, name, .. } = volume;
+    tracing::info!(volume = %id, %name, "purged from the trash {cause}");
+    cluster.events.record(format!("volume {name}: purged from the trash {cause}; its id was {id}"));
     Ok(())
 }
 

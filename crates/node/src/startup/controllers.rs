@@ -75,13 +75,13 @@ pub(super) fn spawn(
         return;
     }
     tasks.run(node.health.diagnostics.paces.clone().reader(cluster()));
-    tasks.run(RepairController::new(cluster(), node.cluster.rules));
+    tasks.run(RepairController::new(cluster()));
     tasks.run(VoterEvents::new(cluster()));
     tasks.run(expiry::ExpiryWarnings::new(cluster()));
     tasks.run(snapshots::leader::Scheduler::new(cluster()));
     tasks.run(snapshots::leftovers::Sweeper::new(cluster()));
     tasks.run(trash::expiry::Expiry::new(cluster()));
-    tasks.spawn(trash::space::run(cluster(), node.cluster.rules.fill_limits));
+    tasks.spawn(trash::space::run(cluster()));
     tasks.run(backups::checks::DailyChecks::new(transfers()));
     tasks.run(backups::collector::Collector::new(transfers()));
     tasks.run(backups::detached::FinalStates::new(transfers()));

@@ -49,12 +49,8 @@ impl DriveTrash {
 
     /// The volumes whose space can still become free.
     pub(super) fn deleted(&self) -> Vec<StripeId> {
-        self.volumes
-            .iter()
-            .map(|(id, _)| *id)
-            .chain(self.leaving.keys().copied())
-            .flat_map(VolumeId::stripes)
-            .collect()
+        let volumes = self.volumes.iter().map(|(id, _)| id).chain(self.leaving.keys());
+        volumes.flat_map(|id| id.stripes()).collect()
     }
 
     /// Replaces the volumes that can give way.

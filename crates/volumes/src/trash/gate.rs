@@ -103,7 +103,7 @@ impl Spared {
 /// A volume in the trash that has a replica on the drive.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate<'a> {
-    volume: &'a Volume,
+    pub(super) volume: &'a Volume,
     /// The estimated space that it would free.
     bytes: u64,
     /// Whether it holds no data of its own, or may hold it together with a snapshot or a clone.
@@ -138,12 +138,6 @@ impl<'a> Permit<'a> {
 
     pub(super) fn demand(&self) -> &'a Demand {
         self.demand
-    }
-}
-
-impl<'a> Candidate<'a> {
-    pub(super) fn volume(&self) -> &'a Volume {
-        self.volume
     }
 }
 
@@ -228,10 +222,8 @@ pub(super) fn demands(
             let round_bytes = space.used_bytes.saturating_add(space.free_bytes) / 100;
             (Operation::Writes, bytes.max(round_bytes.min(WRITES_BYTES_MAX)))
         };
-        found.push(Demand {
-            spared: Spared::by(operation, volume),
-            ..demand(operation, &volume.name, bytes)
-        });
+        let spared = Spared::by(operation, volume);
+        found.push(Demand { spared, ..demand(operation, &volume.name, bytes) });
     }
     let asked = drive.parts().filter_map(|part| requests.get(&part));
     let asked = asked.filter(|(room, name, _)| !is_abandoned(catalogue, room, name));

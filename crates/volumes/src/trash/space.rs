@@ -17,7 +17,7 @@ use holdfast_cluster::{
 use holdfast_engine::runtime::ShardGone;
 use holdfast_local::space;
 use holdfast_meta::{
-    BackupChange, BackupKind, Catalogue, Command, Concession, FillLimits, ProposeError,
+    BackupChange, BackupKind, Catalogue, Command, Concession, ProposeError,
     ReplicaState, TrashChange, Volume,
 };
 use holdfast_replica::Shortage;
@@ -35,9 +35,9 @@ const REQUEST_MAX: Duration = Duration::from_secs(3);
 const ALTERNATIVES_MAX: usize = 32;
 
 /// Runs until it is dropped, or the shards have stopped.
-pub async fn run(cluster: Cluster, limits: FillLimits) {
+pub async fn run(cluster: Cluster) {
     let (unheard, (drives, spared)) = (&Unheard::at_start(&cluster), Default::default());
-    let watcher = Watcher { cluster: cluster.clone(), limits, unheard, drives, spared };
+    let watcher = Watcher { cluster: cluster.clone(), unheard, drives, spared };
     tokio::join!(runner::run(unheard.roll_call(&cluster)), runner::run(watcher));
 }
 
@@ -58,7 +58,6 @@ impl Controller for Watcher<'_> {
 
 struct Watcher<'a> {
     cluster: Cluster,
-    limits: FillLimits,
     unheard: &'a Unheard,
     drives: BTreeMap<DriveId, DriveTrash>,
     /// The volumes in the trash for which an event has said that a demand spares them.
@@ -111,7 +110,7 @@ impl Watcher<'_> {
             let measured = Measurement {
                 space,
                 is_timely,
-                limits: catalogue.fill_limits(drive).unwrap_or(self.limits),
+                limits: catalogue.fill_limits(drive).unwrap_or(cluster.rules.fill_limits),
                 sizes: sizes(cluster, catalogue, &shortages).await,
                 shortages,
                 has_claims: parts.iter().any(|(_, (_, has_claims, _))| *has_claims),
@@ -191,7 +190,7 @@ async fn sizes(
 
 /// The states of those voters of the `candidates` that answer.
 async fn voter_states(cluster: &Cluster, candidates: &[Candidate<'_>]) -> Vec<ReplicaState> {
-    let stripes = candidates.iter().flat_map(|it| it.volume().stripes());
+    let stripes = candidates.iter().flat_map(|it| it.volume.stripes());
     let asked = stripes.map(|it| cluster.replica_states(it.id, it.set.members.clone()));
     join_all(asked.collect::<Vec<_>>()).await.concat()
 }
