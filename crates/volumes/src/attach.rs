@@ -1,19 +1,19 @@
 //! Attaches and detaches volumes: proposes the change, then waits for it to take effect.
 
-pub(crate) mod plan;
+mod plan;
 pub(crate) mod read_only;
-pub(crate) mod refusal;
+mod refusal;
 
 use crate::moves;
 use holdfast_api::types::{AttachVolume, ErrorBody, ErrorCode, Expect};
 use holdfast_cluster::{
-    Cluster, Fitness, PROPOSE_MAX, REPORT_MAX, Scope,
+    Cluster, PROPOSE_MAX, REPORT_MAX, Scope,
     api::{errors, preconditions},
     name_of,
     peer::PeerQuery,
     runner::Retry,
 };
-use holdfast_meta::{Command, CommandOutcome, FeatureLevel, Volume};
+use holdfast_meta::{Catalogue, Command, CommandOutcome, FeatureLevel, Volume};
 use holdfast_types::NodeId;
 use plan::{Progress, Wanted};
 use read_only::ReadOnlyOutcome;
@@ -70,11 +70,8 @@ async fn changed(
         }
         other => {
             let message = format!("the metadata group answered {change:?} with {other:?}");
-            Err(ErrorBody::new(
-                ErrorCode::Internal,
-                message,
-                "check that all nodes run the same release",
-            ))
+            let remedy = "check that all nodes run the same release";
+            Err(ErrorBody::new(ErrorCode::Internal, message, remedy))
         }
     }
 }
@@ -140,12 +137,9 @@ pub async fn release(
         (catalogue.moves_to(volume.id).is_none() || at != Some(node)).then_some(())
     };
     let left = Retry::every(POLL_INTERVAL).within(DETACH_MAX).until(has_left).await;
-    left.ok_or_else(|| Refusal::EngineStays {
-        volume: name.to_owned(),
-        node: name_of(cluster, node),
-    })?;
-    let had_none = !before.users(&volume).contains_key(&node);
-    Ok(had_none.then(|| format!("volume {name} was not attached to {}", name_of(cluster, node))))
+    let (had_none, node) = (!before.users(&volume).contains_key(&node), name_of(cluster, node));
+    left.ok_or_else(|| Refusal::EngineStays { volume: name.to_owned(), node: node.clone() })?;
+    Ok(had_none.then(|| format!("volume {name} was not attached to {node}")))
 }
 
 /// Waits until a volume that was just attached to `node` is served.
@@ -178,9 +172,8 @@ pub(crate) async fn served(
             Progress::Waiting(newer) => {
                 cause = newer.unwrap_or(cause);
                 if !waiting.next().await {
-                    return Err(
-                        Refusal::NotServed { volume: volume.name.clone(), node, cause }.into()
-                    );
+                    let volume = volume.name.clone();
+                    return Err(Refusal::NotServed { volume, node, cause }.into());
                 }
             }
         }
@@ -233,16 +226,11 @@ pub async fn engine_node(
     user: NodeId,
 ) -> Result<NodeId, ErrorBody> {
     let catalogue = cluster.catalogue();
-    if !catalogue.is_restricted(user) {
-        return errors::check_key(cluster, user, volume).await.map(|()| user);
-    }
-    let hosts: BTreeSet<NodeId> = volume.voters().map(|copy| copy.node).collect();
-    let answers = cluster.reports(&Scope::disks(hosts.clone())).await;
-    let mut nodes: Vec<NodeId> = hosts.into_iter().filter(|it| answers.contains_key(it)).collect();
-    let hosts = Box::pin(cluster.engine_hosts(nodes.clone())).await;
-    let is_unfit = |node| hosts.fitness(&catalogue, volume.id, node) == Fitness::Unfit;
-    plan::rank_hosts(&catalogue, volume, &mut nodes, is_unfit);
-    let mut failure = refusal::Refusal::NoHost(volume.name.clone()).into();
+    let nodes = match catalogue.is_restricted(user) {
+        true => Box::pin(ranked_hosts(cluster, &catalogue, volume)).await,
+        false => vec![user],
+    };
+    let mut failure = Refusal::NoHost(volume.name.clone()).into();
     for node in nodes {
         match errors::check_key(cluster, node, volume).await {
             Ok(()) => return Ok(node),
@@ -250,4 +238,13 @@ pub async fn engine_node(
         }
     }
     Err(failure)
+}
+
+/// The nodes with a voter of `volume` that answer, the best host for its engine first.
+async fn ranked_hosts(cluster: &Cluster, catalogue: &Catalogue, volume: &Volume) -> Vec<NodeId> {
+    let hosts: BTreeSet<NodeId> = volume.voters().map(|copy| copy.node).collect();
+    let answers = cluster.reports(&Scope::disks(hosts.clone())).await;
+    let nodes: Vec<NodeId> = hosts.into_iter().filter(|it| answers.contains_key(it)).collect();
+    let states = cluster.engine_hosts(nodes.clone()).await;
+    plan::rank_hosts(catalogue, volume, nodes, &states)
 }

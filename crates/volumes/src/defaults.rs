@@ -16,48 +16,71 @@ pub fn show(cluster: &Cluster) -> VolumeDefaults {
 }
 
 pub async fn set(cluster: &Cluster, set: SetDefaults) -> Result<VolumeDefaults, ErrorBody> {
-    if set == SetDefaults::default() {
-        return Err(ErrorBody::new(
-            ErrorCode::Invalid,
-            "the request changes no default",
-            "give replicas, min_replicas, trash_s or overcommit_percent",
-        ));
-    }
-    if set.min_replicas.is_some_and(|it| !(1..=2).contains(&it)) {
-        let message = "the default minimum must be 1 or 2";
-        let remedy = "set a higher minimum on each volume that needs it";
-        return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
-    }
-    let percent = set.overcommit_percent.map(|it| (it > 0).then_some(it));
-    if percent.flatten().is_some_and(|it| it < 100) {
-        let message = "the limit on overcommitment must be at least 100 %";
-        return Err(ErrorBody::new(
-            ErrorCode::Invalid,
-            message,
-            "give 200 to allow twice a disk's capacity",
-        ));
-    }
-    let replicas = set.replicas.map(|it| (it > 0).then_some(it));
-    if replicas.flatten().is_some_and(|it| usize::from(it) > MEMBERS_MAX) {
-        let message = format!("a volume must have 1 to {MEMBERS_MAX} replicas");
-        return Err(ErrorBody::new(ErrorCode::Invalid, message, ""));
-    } else if replicas.is_some() {
+    let commands = plan(&set)?;
+    if set.replicas.is_some() {
         errors::require_level(cluster, FeatureLevel::V9).await?;
     }
-    let count = replicas.map(|it| Command::Provisioning(ProvisioningChange::DefaultReplicas(it)));
-    let limit = percent.map(|it| Command::Provisioning(ProvisioningChange::Overcommit(it)));
-    // The commands that can still be refused come first.
-    let trash = set.trash_s.map(|keep_s| Command::Trash(TrashChange::SetDefault(keep_s)));
-    let minimum = set.min_replicas.map(|it| Command::SetDefaults { two_copies: it == 2 });
-    for command in trash.into_iter().chain(limit).chain(minimum).chain(count) {
+    for command in commands {
         cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
     }
     let shown = show(cluster);
     Ok(VolumeDefaults {
-        replicas: replicas.unwrap_or(shown.replicas),
+        replicas: set.replicas.map_or(shown.replicas, unless_zero),
         min_replicas: set.min_replicas.unwrap_or(shown.min_replicas),
         trash_s: set.trash_s.or(shown.trash_s),
-        overcommit_percent: percent.unwrap_or(shown.overcommit_percent),
+        overcommit_percent: (set.overcommit_percent).map_or(shown.overcommit_percent, unless_zero),
         ..shown
     })
+}
+
+/// In a request, zero removes a default.
+fn unless_zero<T: Default + PartialEq>(value: T) -> Option<T> {
+    (value != T::default()).then_some(value)
+}
+
+fn plan(set: &SetDefaults) -> Result<Vec<Command>, ErrorBody> {
+    let invalid = |message: &str, remedy| Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
+    if *set == SetDefaults::default() {
+        let remedy = "give replicas, min_replicas, trash_s or overcommit_percent";
+        return invalid("the request changes no default", remedy);
+    }
+    if set.min_replicas.is_some_and(|it| !(1..=2).contains(&it)) {
+        let remedy = "set a higher minimum on each volume that needs it";
+        return invalid("the default minimum must be 1 or 2", remedy);
+    }
+    if matches!(set.overcommit_percent, Some(1..100)) {
+        let remedy = "give 200 to allow twice a disk's capacity";
+        return invalid("the limit on overcommitment must be at least 100 %", remedy);
+    }
+    if set.replicas.is_some_and(|it| usize::from(it) > MEMBERS_MAX) {
+        return invalid(&format!("a volume must have 1 to {MEMBERS_MAX} replicas"), "");
+    }
+    let count = set.replicas.map(unless_zero).map(ProvisioningChange::DefaultReplicas);
+    let limit = set.overcommit_percent.map(unless_zero).map(ProvisioningChange::Overcommit);
+    let [count, limit] = [count, limit].map(|it| it.map(Command::Provisioning));
+    let trash = set.trash_s.map(|keep_s| Command::Trash(TrashChange::SetDefault(keep_s)));
+    let minimum = set.min_replicas.map(|it| Command::SetDefaults { two_copies: it == 2 });
+    // The commands that can still be refused come first.
+    Ok([trash, limit, minimum, count].into_iter().flatten().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn each_valid_default_is_one_command() {
+        for (fields, commands) in [
+            (json!({}), None),
+            (json!({ "min_replicas": 3 }), None),
+            (json!({ "overcommit_percent": 99 }), None),
+            (json!({ "replicas": 200 }), None),
+            (json!({ "overcommit_percent": 0, "replicas": 0 }), Some(2)),
+            (json!({ "overcommit_percent": 100, "min_replicas": 2, "trash_s": 0 }), Some(3)),
+        ] {
+            let planned = plan(&from_value(fields.clone()).unwrap());
+            assert_eq!(planned.ok().map(|it| it.len()), commands, "{fields}");
+        }
+    }
 }

@@ -1,37 +1,30 @@
 //! Manages tags and disk fill limits, and plans rebalances and drains.
 
-use crate::repair::{RepairController, sharing::cost_warning};
+use crate::repair::{observe_cluster, sharing::cost_warning};
 use holdfast_api::types::{
     ChangeTags, ErrorBody, ErrorCode, MovePlan, PlannedMove, RebalanceCluster, SetDiskLimits,
     StuckReplica,
 };
-use holdfast_cluster::{Cluster, PROPOSE_MAX, api::errors, name_of};
+use holdfast_cluster::{Cluster, api::errors, name_of};
 use holdfast_meta::{
-    Catalogue, Command, FillLimits, TagOwner, Tags, Volume,
+    BadTag, Catalogue, Command, FillLimits, TagOwner, Tags, Volume,
     repair_controller::{MoveReason, ProposedMove, preview},
 };
 use holdfast_types::{DriveId, NodeId};
+use std::collections::BTreeSet;
 
 /// Parses the tags of a request.
 fn tags(words: &[String]) -> Result<Tags, ErrorBody> {
-    let tags = words.iter().map(|word| word.parse());
-    tags.collect::<Result<_, _>>().map_err(|bad: holdfast_meta::BadTag| {
-        ErrorBody::new(ErrorCode::Invalid, bad.to_string(), "")
-    })
+    let tags = words.iter().map(|word| word.parse()).collect::<Result<_, BadTag>>();
+    tags.map_err(|bad| ErrorBody::new(ErrorCode::Invalid, bad.to_string(), ""))
 }
 
 async fn propose(cluster: &Cluster, command: Command) -> Result<(), ErrorBody> {
-    cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
-    Ok(())
+    cluster.propose(command).await.map(drop).map_err(|error| errors::refused(cluster, error))
 }
 
-async fn change_tags(
-    cluster: &Cluster,
-    tag_owner: TagOwner,
-    change: &ChangeTags,
-) -> Result<(), ErrorBody> {
-    let (add, remove) = (tags(&change.add)?, tags(&change.remove)?);
-    propose(cluster, Command::ChangeTags { owner: tag_owner, add, remove }).await
+fn tag_change(owner: TagOwner, change: &ChangeTags) -> Result<Command, ErrorBody> {
+    Ok(Command::ChangeTags { owner, add: tags(&change.add)?, remove: tags(&change.remove)? })
 }
 
 /// Tags a node, by name or id.
@@ -42,7 +35,7 @@ pub async fn tag_node(
 ) -> Result<NodeId, ErrorBody> {
     errors::catch_up(cluster).await?;
     let node = errors::node(cluster, Some(node))?;
-    change_tags(cluster, TagOwner::Node(node), change).await?;
+    propose(cluster, tag_change(TagOwner::Node(node), change)?).await?;
     Ok(node)
 }
 
@@ -52,9 +45,9 @@ pub async fn tag_disk(
     change: &ChangeTags,
 ) -> Result<DriveId, ErrorBody> {
     errors::catch_up(cluster).await?;
-    let disk = errors::disk(cluster, disk)?.id;
-    change_tags(cluster, TagOwner::Disk(disk), change).await?;
-    Ok(disk)
+    let drive = errors::disk(cluster, disk)?.id;
+    propose(cluster, tag_change(TagOwner::Disk(drive), change)?).await?;
+    Ok(drive)
 }
 
 /// Sets a disk's fill limits, or restores the defaults if the request has none.
@@ -63,25 +56,24 @@ pub async fn set_limits(
     disk: &str,
     set: SetDiskLimits,
 ) -> Result<DriveId, ErrorBody> {
-    let disk = errors::disk(cluster, disk)?.id;
-    let held = cluster.catalogue().fill_limits(disk).unwrap_or(cluster.rules.fill_limits);
+    let drive = errors::disk(cluster, disk)?.id;
+    let held = cluster.catalogue().fill_limits(drive).unwrap_or(cluster.rules.fill_limits);
     let SetDiskLimits { nearly_full, full } = set;
     let limits = (nearly_full.is_some() || full.is_some()).then(|| FillLimits {
         nearly_full: nearly_full.unwrap_or(held.nearly_full),
         full: full.unwrap_or(held.full),
     });
-    propose(cluster, Command::SetFillLimits { drive: disk, limits }).await?;
-    Ok(disk)
+    propose(cluster, Command::SetFillLimits { drive, limits }).await?;
+    Ok(drive)
 }
 
 /// Starts or previews a rebalance, and returns the planned moves.
 pub async fn rebalance(cluster: &Cluster, wanted: RebalanceCluster) -> Result<MovePlan, ErrorBody> {
-    let barrier = cluster.meta.read_barrier(PROPOSE_MAX).await;
-    barrier.map_err(|error| errors::refused(cluster, error))?;
+    errors::catch_up(cluster).await?;
     let volume = wanted.volume.map(|name| errors::volume(cluster, &name)).transpose()?;
     let volume = volume.map(|volume| volume.id);
     let catalogue = cluster.catalogue();
-    let observed = RepairController::observe_cluster(cluster, cluster.rules, &catalogue).await;
+    let observed = observe_cluster(cluster, &catalogue).await;
     let moves = preview::rebalance(&catalogue, &observed, cluster.rules, volume);
     if !wanted.preview && !moves.is_empty() {
         propose(cluster, Command::Rebalance { volume, wanted: true }).await?;
@@ -106,16 +98,16 @@ pub async fn drain_disk(
     draining: bool,
 ) -> Result<DriveId, ErrorBody> {
     errors::catch_up(cluster).await?;
-    let disk = errors::disk(cluster, disk)?.id;
-    if cluster.catalogue().drive(disk).is_some_and(|it| it.draining) != draining {
-        propose(cluster, Command::DrainDisk { drive: disk, draining }).await?;
+    let drive = errors::disk(cluster, disk)?.id;
+    if cluster.catalogue().drive(drive).is_some_and(|it| it.draining) != draining {
+        propose(cluster, Command::DrainDisk { drive, draining }).await?;
     }
-    Ok(disk)
+    Ok(drive)
 }
 
 async fn drain_plan(cluster: &Cluster, target: TagOwner) -> MovePlan {
     let catalogue = cluster.catalogue();
-    let observed = RepairController::observe_cluster(cluster, cluster.rules, &catalogue).await;
+    let observed = observe_cluster(cluster, &catalogue).await;
     let drain = preview::drain(&catalogue, &observed, cluster.rules, target);
     let stuck = drain.stuck.into_iter().map(|(id, reason)| {
         let known = catalogue.volume(id);
@@ -129,7 +121,7 @@ async fn drain_plan(cluster: &Cluster, target: TagOwner) -> MovePlan {
         }
     });
     // The stripes of a volume mostly share their obstacle.
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     let stuck = stuck.filter(|it| seen.insert((it.volume.clone(), it.reason.clone())));
     MovePlan { stuck: stuck.collect(), ..to_api(cluster, &catalogue, &drain.moves) }
 }
@@ -139,10 +131,9 @@ fn to_api(cluster: &Cluster, catalogue: &Catalogue, moves: &[ProposedMove]) -> M
         let disk = catalogue.part(disk);
         disk.map_or_else(String::new, |disk| name_of(cluster, disk.drive.node))
     };
+    let name = |id| catalogue.volume(id).map_or_else(String::new, |it| it.name.to_string());
     let shown = |step: &ProposedMove| PlannedMove {
-        volume: catalogue
-            .volume(step.stripe.volume())
-            .map_or_else(String::new, |v| v.name.to_string()),
+        volume: name(step.stripe.volume()),
         from: node(step.from),
         from_disk: step.from.drive().to_string(),
         to: node(step.to),

@@ -66,10 +66,15 @@ pub fn observed_state(
     observed
 }
 
+/// Observes the cluster's current state, as the input for previews of the planner.
+pub(crate) async fn observe_cluster(cluster: &Cluster, catalogue: &Catalogue) -> ObservedState {
+    let states = cluster.states(&Scope::everything(cluster.node_ids()), &topics(catalogue)).await;
+    observed_state(catalogue, &states, cluster.rules)
+}
+
 /// The repair controller, which runs on the metadata leader.
 pub struct RepairController {
     cluster: Cluster,
-    rules: RepairPolicy,
     key_holders: KeyHolders,
     room: RoomForRebuilds,
     /// Whether the warning that repairs need a higher feature level has been logged.
@@ -120,26 +125,9 @@ impl Controller for RepairController {
 }
 
 impl RepairController {
-    pub fn new(cluster: Cluster, rules: RepairPolicy) -> Self {
-        Self {
-            cluster,
-            rules,
-            key_holders: KeyHolders::default(),
-            room: RoomForRebuilds::default(),
-            warned_level: false,
-            term: Term::default(),
-        }
-    }
-
-    /// Observes the cluster's current state, as the input for previews of the planner.
-    pub(crate) async fn observe_cluster(
-        cluster: &Cluster,
-        rules: RepairPolicy,
-        catalogue: &Catalogue,
-    ) -> ObservedState {
-        let states =
-            cluster.states(&Scope::everything(cluster.node_ids()), &topics(catalogue)).await;
-        observed_state(catalogue, &states, rules)
+    pub fn new(cluster: Cluster) -> Self {
+        let (key_holders, room, term) = Default::default();
+        Self { cluster, key_holders, room, warned_level: false, term }
     }
 
     /// Observes the `changed` and the unsettled volumes. Returns `None` if they need a full pass.
@@ -191,7 +179,7 @@ impl RepairController {
         stripes: Vec<StripeRef<'a>>,
         states: &'a NodeStates,
     ) -> Facts<'a> {
-        let (rules, Term { observer, baseline, unsettled, .. }) = (self.rules, &mut self.term);
+        let (Term { observer, baseline, unsettled, .. }, rules) = (&mut self.term, self.cluster.rules);
         let observed = observer.observe((catalogue, &stripes), states, rules, Instant::now());
         let facts = Facts { catalogue, rules, stripes, states, observed, checked_keys: [].into() };
         *unsettled = plan::unsettled(&facts);

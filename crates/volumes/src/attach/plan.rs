@@ -3,7 +3,7 @@
 
 use super::refusal::Refusal;
 use holdfast_api::types::ReplicaState;
-use holdfast_cluster::{name_in, peer::NodeReport};
+use holdfast_cluster::{Fitness, NodeStates, name_in, peer::NodeReport};
 use holdfast_engine::{runtime::INBOUND_MAX, shard::ATTACHED_VOLUMES_MAX};
 use holdfast_meta::{Access, Catalogue, Command, Precondition, SchedulingState, StripeRef, Volume};
 use holdfast_types::{AttachmentNo, Epoch, NodeId, VolumeId, advice};
@@ -26,19 +26,20 @@ pub(super) struct Wanted {
 pub(crate) fn rank_hosts(
     catalogue: &Catalogue,
     volume: &Volume,
-    hosts: &mut [NodeId],
-    is_unfit: impl Fn(NodeId) -> bool,
-) {
+    mut hosts: Vec<NodeId>,
+    states: &NodeStates,
+) -> Vec<NodeId> {
     hosts.sort_by_key(|&node| {
         (
             // A late answer must not take the engine from a node that serves.
-            is_unfit(node),
+            states.fitness(catalogue, volume.id, node) == Fitness::Unfit,
             catalogue.scheduling_state(node) == SchedulingState::Draining,
             volume.attached.is_none_or(|at| at.node != node),
             Reverse(volume.voters().filter(|copy| copy.node == node).count()),
             catalogue.stripe_engine_count(node),
         )
     });
+    hosts
 }
 
 /// The command that gives a volume to one node. Below level 2, attachments have no numbers.
@@ -137,11 +138,8 @@ pub(crate) fn read_only(
     };
     if users.contains_key(&node) {
         let is_held = attached.read_only && !catalogue.is_shared(volume.id);
-        return Ok(if is_held {
-            ReadOnly::Held
-        } else {
-            ReadOnly::Replace { idle: serving.collect() }
-        });
+        let idle = serving.collect();
+        return Ok(if is_held { ReadOnly::Held } else { ReadOnly::Replace { idle } });
     }
     if catalogue.is_restricted(node) {
         return Err(Refusal::RestrictedReader);

@@ -43,9 +43,8 @@ pub(crate) async fn attach(
     }
     let (holder, command) = match plan? {
         ReadOnly::Held => {
-            return served(cluster, volume, node, true)
-                .await
-                .map(|()| ReadOnlyOutcome::Served(None));
+            served(cluster, volume, node, true).await?;
+            return Ok(ReadOnlyOutcome::Served(None));
         }
         ReadOnly::Replace { idle } => {
             return require_idle(cluster, volume, idle).await.map(|()| ReadOnlyOutcome::Unused);
@@ -67,11 +66,11 @@ pub(crate) async fn attach(
     let at = cluster.nbd_uri(node, volume.name.as_str());
     let at = at.map(|uri| format!(" at {uri}")).unwrap_or_default();
     let (name, holder, node) = (&volume.name, name_of(cluster, holder), name_of(cluster, node));
+    let detach_from =
+        advice::detach_from(&name, &node, &volume.shown_id(), &volume.current_attachment());
     Ok(ReadOnlyOutcome::Served(Some(format!(
         "volume {name} stays attached to {holder}, and {node} serves it read-only{at}; \
-         `{detach_from}` ends that without disconnecting the other clients",
-        detach_from =
-            advice::detach_from(&name, &node, &volume.shown_id(), &volume.current_attachment())
+         `{detach_from}` ends that without disconnecting the other clients"
     ))))
 }
 

@@ -1,8 +1,7 @@
 //! Asks nodes whether they meet the needs of a change to an attachment.
 
 use super::plan::{Delay, Need, Refusal};
-use holdfast_cluster::restricted_processes::DOWN_AFTER_MS;
-use holdfast_cluster::{Cluster, REPORT_MAX, Scope, name_of, peer::Topic, runner::Retry};
+use holdfast_cluster::{Cluster, REPORT_MAX, Scope, name_of, peer::Topic, restricted_processes::DOWN_AFTER_MS, runner::Retry};
 use holdfast_meta::Volume;
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, time::Duration};
@@ -43,14 +42,9 @@ pub(super) async fn check(
             Need::WorkingStores(nodes, change) => {
                 let scope = Scope::disks(nodes.clone());
                 let states = Box::pin(cluster.states(&scope, &[Topic::Faults])).await;
-                if let Some((node, fault)) =
-                    nodes.iter().find_map(|it| Some((*it, states.unfit(*it)?)))
-                {
-                    return Err(Refusal::HungStore {
-                        node: name(node),
-                        change,
-                        fault: fault.clone(),
-                    });
+                let unfit = nodes.iter().find_map(|it| Some((name(*it), states.unfit(*it)?)));
+                if let Some((node, fault)) = unfit {
+                    return Err(Refusal::HungStore { node, change, fault: fault.clone() });
                 }
             }
         }

@@ -1,9 +1,10 @@
 //! Words the events that announce the steps of a repair.
 
 use super::{plan::Facts, sharing};
+use holdfast_cluster::name_in;
 use holdfast_local::space::blame_snapshots;
 use holdfast_meta::{Catalogue, Command, Fullness, SnapshotChange, Volume};
-use holdfast_types::{DiskId, NodeId, StripeId};
+use holdfast_types::{DiskId, ReplicaId, StripeId};
 
 /// Describes `command`, with its cause or its cost if that is remarkable.
 pub(super) fn announce(facts: &Facts<'_>, command: &Command) -> String {
@@ -48,61 +49,54 @@ fn cause_of_fullness(facts: &Facts<'_>, command: &Command) -> Option<String> {
 }
 
 fn describe(catalogue: &Catalogue, command: &Command) -> String {
-    let name = |volume| {
-        let known = catalogue.volume(volume);
-        known.map_or_else(|| volume.to_string(), Volume::described_name)
+    let volume = match command {
+        Command::MoveEngine { volume, .. }
+        | Command::HandOver { volume, .. }
+        | Command::MaintenanceAttach { volume, .. } => Some(*volume),
+        _ => repaired_stripe(command).map(|stripe| stripe.volume()),
     };
-    let volume_of = |stripe: &StripeId| name(stripe.volume());
-    let node = |node| node_name(catalogue, node);
+    let what = describe_change(catalogue, command);
+    let Some(id) = volume else { return what };
+    let name = catalogue.volume(id).map_or_else(|| id.to_string(), Volume::described_name);
+    format!("volume {name}: {what}")
+}
+
+/// Describes `command` without naming its volume.
+fn describe_change(catalogue: &Catalogue, command: &Command) -> String {
+    let node = |node| name_in(catalogue, node);
+    let find = |stripe: &StripeId, replica: &ReplicaId| {
+        catalogue.stripe(*stripe)?.get().set.all().find(|copy| copy.replica == *replica)
+    };
     match command {
-        Command::AddReplica { stripe, member, .. } => {
-            format!("volume {}: building a new replica on {}", volume_of(stripe), node(member.node))
+        Command::AddReplica { member, .. } => {
+            format!("building a new replica on {}", node(member.node))
         }
-        Command::MoveWithinNode { stripe, member, .. } => {
-            let to = disk_name(catalogue, member.disk);
-            format!("volume {}: moving a replica within its node, to {to}", volume_of(stripe))
+        Command::MoveWithinNode { member, .. } => {
+            format!("moving a replica within its node, to {}", disk_name(catalogue, member.disk))
         }
         Command::DropReplica { stripe, replica, .. } => {
-            let mut all = catalogue.stripe(*stripe).into_iter().flat_map(|it| it.get().set.all());
-            let at = all.find(|copy| copy.replica == *replica);
-            let at = at.map_or_else(|| replica.to_string(), |copy| node(copy.node));
-            format!(
-                "volume {}: removing the replica on {at}, which is no longer needed",
-                volume_of(stripe)
-            )
+            let at = find(stripe, replica).map_or_else(|| replica.to_string(), |it| node(it.node));
+            format!("removing the replica on {at}, which is no longer needed")
         }
-        Command::ChangeSet { stripe, .. } => {
-            format!("volume {}: a replica could not be cloned, and is rebuilt", volume_of(stripe))
+        Command::ChangeSet { .. } => "a replica could not be cloned, and is rebuilt".to_owned(),
+        Command::Snapshot(SnapshotChange::RestartClone { member, .. }) => {
+            format!("cloning it again on {}", node(member.node))
         }
-        Command::Snapshot(SnapshotChange::RestartClone { stripe, member, .. }) => {
-            format!("volume {}: cloning it again on {}", volume_of(stripe), node(member.node))
+        Command::MoveEngine { to, .. } => format!("requested a move of its engine to {}", node(*to)),
+        Command::HandOver { to, .. } => format!("{} takes over its engine", node(*to)),
+        Command::MaintenanceAttach { node: Some(at), .. } => {
+            format!("attached to {} for maintenance of its replicas", node(*at))
         }
-        Command::MoveEngine { volume, to } => {
-            format!("volume {}: requested a move of its engine to {}", name(*volume), node(*to))
-        }
-        Command::HandOver { volume, to, .. } => {
-            format!("volume {}: {} takes over its engine", name(*volume), node(*to))
-        }
-        Command::MaintenanceAttach { volume, node: Some(at), .. } => {
-            format!(
-                "volume {}: attached to {} for maintenance of its replicas",
-                name(*volume),
-                node(*at)
-            )
-        }
-        Command::MaintenanceAttach { volume, .. } => {
-            format!("volume {}: maintenance attachment ended", name(*volume))
-        }
+        Command::MaintenanceAttach { .. } => "maintenance attachment ended".to_owned(),
         Command::MoveReplica { stripe, replica, to, .. } => {
-            let mut all = catalogue.stripe(*stripe).into_iter().flat_map(|it| it.get().set.all());
-            let Some(copy) = all.find(|copy| copy.replica == *replica) else {
-                return format!("volume {}: a replica is scheduled to move", volume_of(stripe));
+            let Some(copy) = find(stripe, replica) else {
+                return "a replica is scheduled to move".to_owned();
             };
             let to = match catalogue.part(*to).filter(|to| to.id != copy.disk) {
                 Some(to) => format!("is scheduled to move to {}", node(to.drive.node)),
                 None => "is no longer scheduled to move".to_owned(),
             };
-            format!("volume {}: the replica on {} {to}", volume_of(stripe), node(copy.node))
+            format!("the replica on {} {to}", node(copy.node))
         }
         Command::NoteFullness { disk, fullness } => {
             let what = match fullness {
@@ -117,14 +111,8 @@ fn describe(catalogue: &Catalogue, command: &Command) -> String {
     }
 }
 
-fn node_name(catalogue: &Catalogue, node: NodeId) -> String {
-    catalogue.node(node).map_or_else(|| node.to_string(), |it| it.name.clone())
-}
-
 /// Describes a disk by its path and node.
 fn disk_name(catalogue: &Catalogue, disk: DiskId) -> String {
-    catalogue.part(disk).map_or_else(
-        || disk.to_string(),
-        |disk| format!("{} on {}", disk.drive.path, node_name(catalogue, disk.drive.node)),
-    )
+    let Some(part) = catalogue.part(disk) else { return disk.to_string() };
+    format!("{} on {}", part.drive.path, name_in(catalogue, part.drive.node))
 }

@@ -60,7 +60,7 @@ impl Trouble {
 }
 
 impl Observer {
-    /// Derives the observed state of `volumes`, which must include all that are not settled.
+    /// Derives the observed state of `stripes`, which must include all that are not settled.
     pub(super) fn observe(
         &mut self,
         (catalogue, stripes): (&Catalogue, &[StripeRef<'_>]),
