@@ -10,10 +10,11 @@ mod snapshots;
 mod tests;
 
 use futures_util::FutureExt as _;
+use gate::Candidate;
 use holdfast_cluster::{Cluster, PROPOSE_MAX};
-use holdfast_engine::runtime::ShardStatus;
+use holdfast_engine::runtime::{ShardGone, ShardStatus};
 use holdfast_local::{NodeError, PlacementConfig, disks::DiskInventory};
-use holdfast_meta::{Catalogue, Command, ProposeError, RetainReason, StripeRef};
+use holdfast_meta::{Catalogue, Command, ProposeError, RetainReason};
 use holdfast_reconcile::ReplicaFault;
 use holdfast_types::{DiskId, ReplicaId, StripeId};
 use labels::ReportedLabels;
@@ -31,7 +32,6 @@ pub struct Reconciler {
     cluster: Cluster,
     disks: DiskInventory,
     placement: PlacementConfig,
-
     /// The last fault that was logged for each replica.
     faults: BTreeMap<ReplicaId, ReplicaFault>,
     /// The disks whose failure has already been recorded as an event.
@@ -59,22 +59,18 @@ impl Reconciler {
         cluster: Cluster,
         disks: DiskInventory,
         placement: PlacementConfig,
-
         registered: watch::Sender<bool>,
     ) -> Self {
-        let (faults, failed) = (BTreeMap::new(), BTreeSet::new());
-        let (healing, tasks) = (BTreeMap::new(), JoinSet::new());
         Self {
             cluster,
             disks,
             placement,
-
-            faults,
-            failed,
-            healing,
+            faults: BTreeMap::new(),
+            failed: BTreeSet::new(),
+            healing: BTreeMap::new(),
             retiring: BTreeMap::new(),
             reported: retire::ReportedReplicas::default(),
-            tasks,
+            tasks: JoinSet::new(),
             registered,
             reported_labels: ReportedLabels::default(),
             searched: BTreeSet::new(),
@@ -83,7 +79,7 @@ impl Reconciler {
         }
     }
 
-    /// Reconciles `volumes`, whose local replicas `status` lists. Returns whether the metadata group
+    /// Reconciles `stripes`, whose local replicas `status` lists. Returns whether the metadata group
     /// answered, or was not needed.
     async fn reconcile_replicas(
         &mut self,
@@ -94,25 +90,29 @@ impl Reconciler {
         self.record_disk_failures(status);
         self.cluster.note_orphans(stripes, status);
         // If the metadata group is unavailable, later steps skip it, and the next pass retries.
-        let mut meta_available = self.cluster.check_catalogue(status, false).await.is_ok();
+        let is_checked = self.cluster.check_catalogue(status, false).await.is_ok();
         if catalogue.last_gap(self.cluster.meta.status().incarnation) != self.cluster.last_gap() {
             return Ok(false);
         }
-        meta_available = meta_available && self.reconcile_promise_floors(status).await?;
-        meta_available = meta_available && self.update_label(catalogue, status).await;
-        let me = self.cluster.me.id;
+        let is_meta_available = is_checked
+            && self.reconcile_promise_floors(status).await?
+            && self.update_labels(catalogue, status).await;
         self.retire(catalogue, status);
+        if !is_meta_available {
+            return Ok(false);
+        }
         // Unconfirmed volumes are skipped, because their catalogue records may be outdated.
-        let stripes = stripes.iter().filter_map(|stripe| catalogue.stripe(*stripe));
+        let (me, stripes) = (self.cluster.me.id, stripes.iter().filter_map(|it| catalogue.stripe(*it)));
         for stripe in stripes.filter(|stripe| stripe.unconfirmed.is_none()) {
             for copy in stripe.set.all().filter(|copy| copy.node == me) {
-                meta_available =
-                    meta_available && self.reconcile_replica(catalogue, stripe, copy, status).await;
-                meta_available = meta_available
-                    && self.search_for_snapshots(catalogue, stripe, copy.disk, copy.replica).await;
+                if !self.reconcile_replica(catalogue, stripe, copy, status).await
+                    || !self.search_for_snapshots(catalogue, stripe, copy.disk, copy.replica).await
+                {
+                    return Ok(false);
+                }
             }
         }
-        Ok(meta_available)
+        Ok(true)
     }
 
     /// Drops the notes on replicas that the catalogue no longer places on this node.
@@ -139,53 +139,56 @@ impl Reconciler {
     /// covers all such replicas, even obsolete ones, because this node's lease grants wait for all
     /// of them. Returns `false` if the metadata group was needed but unavailable.
     async fn reconcile_promise_floors(&mut self, status: &ShardStatus) -> Result<bool, NodeError> {
-        let mut needing_floor = Vec::new();
-        for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
-            let held = disk.replicas.iter().filter(|held| !held.floored);
-            needing_floor.extend(held.map(|held| (disk.disk, held.stripe, held.replica)));
-        }
-        needing_floor.retain(|(_, _, replica)| !self.healing.contains_key(replica));
-        // The floors need a read barrier, because a stale catalogue could miss a granted epoch.
-        if needing_floor.is_empty() && status.unfloored.is_empty() {
+        let unfloored = self.unfloored(status);
+        if unfloored.is_empty() && status.unfloored.is_empty() {
             return Ok(true);
         }
+        // The floors need a read barrier, because a stale catalogue could miss a granted epoch.
         if self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
             return Ok(false);
         }
-        let shard = &self.cluster.shard;
-        for stripe in status.unfloored.iter().copied() {
-            let delivered = match self.cluster.catalogue().stripe(stripe) {
-                Some(now) => shard.floor_leases(stripe, now.volume.epoch).await,
-                // The volume was deleted, so no engine reads from it.
-                None => shard.forget_leases(stripe).await,
-            };
-            delivered.map_err(|_| NodeError::shard_gone())?;
-        }
-        for (disk, id, replica) in needing_floor {
-            match self.cluster.catalogue().stripe(id) {
-                Some(now) => self.set_floor(disk, now, replica),
-                // Damage to the log may have lost the replica's deletion.
-                None => self.discard(disk, id, replica),
-            }
-        }
+        self.floor_leases(&status.unfloored).await.map_err(|_| NodeError::shard_gone())?;
+        unfloored.into_iter().for_each(|replica| self.floor_replica(replica));
         Ok(true)
     }
 
-    fn set_floor(&mut self, disk: DiskId, now: StripeRef<'_>, replica: ReplicaId) {
-        let (shard, id, epoch) = (self.cluster.shard.clone(), now.id, now.volume.epoch);
+    /// The replicas on working disks that need a floor, and have no task yet.
+    fn unfloored(&self, status: &ShardStatus) -> Vec<Candidate> {
+        let working = status.disks.iter().filter(|disk| disk.failure.is_none());
+        let all = working.flat_map(|it| it.replicas.iter().map(|held| (it.disk, held)));
+        let due = all.filter(|(_, held)| !held.floored && !self.healing.contains_key(&held.replica));
+        due.map(|(disk, held)| Candidate::of(disk, held)).collect()
+    }
+
+    async fn floor_leases(&self, stripes: &[StripeId]) -> Result<(), ShardGone> {
+        for &stripe in stripes {
+            match self.cluster.catalogue().stripe(stripe) {
+                Some(now) => self.cluster.shard.floor_leases(stripe, now.volume.epoch).await?,
+                // The volume was deleted, so no engine reads from it.
+                None => self.cluster.shard.forget_leases(stripe).await?,
+            }
+        }
+        Ok(())
+    }
+
+    fn floor_replica(&mut self, candidate: Candidate) {
+        let (Candidate { disk, stripe, replica }, shard) = (candidate, self.cluster.shard.clone());
+        let Some(epoch) = self.cluster.catalogue().stripe(stripe).map(|it| it.volume.epoch) else {
+            // Damage to the log may have lost the replica's deletion.
+            return self.discard(candidate);
+        };
         self.heal(replica, async move {
-            if let Err(error) = shard.set_floor(disk, id, replica, epoch).await {
-                tracing::warn!(volume = %id, %replica, %error, "cannot send the current epoch to the replica");
+            if let Err(error) = shard.set_floor(disk, stripe, replica, epoch).await {
+                tracing::warn!(volume = %stripe, %replica, %error, "cannot send the current epoch to the replica");
             }
         });
     }
 
     /// Deletes a replica in a task, if the gate allows it.
-    fn discard(&mut self, disk: DiskId, stripe: StripeId, replica: ReplicaId) {
-        let cluster = self.cluster.clone();
+    fn discard(&mut self, candidate: Candidate) {
+        let (Candidate { disk, stripe, replica }, cluster) = (candidate, self.cluster.clone());
         let is_listed = cluster.catalogue().stripe(stripe).is_some();
         self.heal(replica, async move {
-            let candidate = gate::Candidate { disk, stripe, replica };
             match gate::delete(&cluster, candidate, |_| true).await {
                 // The next pass retries after an error.
                 Err(gate::Refusal::Retained(RetainReason::NewerLabel)) if is_listed => {

@@ -1,7 +1,7 @@
 //! Keeps this node's addresses, name and disks up to date in the catalogue.
 
-use holdfast_cluster::{Cluster, PROPOSE_MAX, runner::Retry};
-use holdfast_engine::runtime::{DiskStatus, ShardStatus};
+use holdfast_cluster::{Cluster, PROPOSE_MAX, SummedStatus, runner::Retry};
+use holdfast_engine::runtime::{DiskStatus, ShardGone, ShardStatus};
 use holdfast_local::{NodeError, PlacementConfig, disk_format, disk_parts, disks::DiskInventory};
 use holdfast_meta::{
     Catalogue, Command, ComputeChange, DiskClaim, DiskSpec, FeatureLevel, MetaStatus, NodeSpec,
@@ -9,8 +9,8 @@ use holdfast_meta::{
     TagOwner,
 };
 use holdfast_replica::VolumeReport;
-use holdfast_types::{DriveId, NodeId, advice};
-use std::{path::Path, time::Duration};
+use holdfast_types::{DiskId, DriveId, NodeId, advice};
+use std::{path::Path, sync::Arc, time::Duration};
 
 /// How long a removed voter waits to leave the Raft group. That normally takes under a second, but
 /// the voter is not always notified.
@@ -61,44 +61,45 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
         let _ = tokio::time::timeout(LEAVE_MAX, group.wait_for(has_left)).await;
         return Err(NodeError::Removed { node: cluster.me.id });
     }
-    let is_compute = cluster.meta.is_compute();
-    if let Some(command) = plan_node(&catalogue, &cluster.me, is_compute)? {
-        cluster.release_name(&cluster.me).await;
-        match cluster.propose(command).await {
-            Ok(_) => {}
-            // The cluster has just forgotten this node, which now enrols again.
-            Err(ProposeError::Rejected(Rejected::NoKey)) if is_compute => return Ok(false),
-            Err(ProposeError::Rejected(Rejected::NodeNameTaken { holder, .. }))
-                if may_yield_name(cluster, holder).await =>
-            {
-                cluster.start.record_obstacle(format!("node {holder} still has this node's name"));
-                return Ok(false);
-            }
-            Err(ProposeError::Rejected(rejected)) => return Err(NodeError::NotTaken(rejected)),
-            Err(error) => {
-                tracing::debug!(%error, "this node is not registered yet");
-                cluster.start.record_obstacle(error.to_string());
-                return Ok(false);
-            }
-        }
-    }
-    let mut status =
-        cluster.shard.status_of(Vec::new()).await.map_err(|_| NodeError::shard_gone())?;
-    // The full status is needed only to check the replicas of a disk that is new to the cluster.
-    let catalogue = cluster.catalogue();
-    if status.disks.iter().any(|disk| catalogue.drive(disk.disk.drive()).is_none()) {
-        status = cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
-    }
-    let mut all = true;
-    let partial = partial_drives(&catalogue, disks, &status);
-    for disk in holdfast_cluster::SummedStatus::of(status)
-        .disks
-        .iter()
-        .filter(|it| !partial.contains(&it.disk))
+    if let Some(command) = plan_node(&catalogue, &cluster.me, cluster.meta.is_compute())?
+        && !register_node(cluster, command).await?
     {
-        all &= register_disk(cluster, &catalogue, disks, disk).await;
+        return Ok(false);
+    }
+    let (catalogue, status) = observe_disks(cluster).await.map_err(|_| NodeError::shard_gone())?;
+    let mut all = true;
+    for drive in whole_drives(&catalogue, disks, status) {
+        all &= register_drive(cluster, &catalogue, disks, &drive).await;
     }
     Ok(all)
+}
+
+/// Proposes this node's entry. Returns `false` if that must be retried.
+async fn register_node(cluster: &Cluster, command: Command) -> Result<bool, NodeError> {
+    cluster.release_name(&cluster.me).await;
+    match cluster.propose(command).await {
+        Ok(_) => return Ok(true),
+        // The cluster has just forgotten this node, which now enrols again.
+        Err(ProposeError::Rejected(Rejected::NoKey)) if cluster.meta.is_compute() => {}
+        Err(ProposeError::Rejected(Rejected::NodeNameTaken { holder, .. }))
+            if may_yield_name(cluster, holder).await =>
+        {
+            cluster.start.record_obstacle(format!("node {holder} still has this node's name"));
+        }
+        Err(ProposeError::Rejected(rejected)) => return Err(NodeError::NotTaken(rejected)),
+        Err(error) => {
+            tracing::debug!(%error, "this node is not registered yet");
+            cluster.start.record_obstacle(error.to_string());
+        }
+    }
+    Ok(false)
+}
+
+async fn observe_disks(cluster: &Cluster) -> Result<(Arc<Catalogue>, ShardStatus), ShardGone> {
+    let (status, catalogue) = (cluster.shard.status_of(Vec::new()).await?, cluster.catalogue());
+    // The full status is needed only to check the replicas of a disk that is new to the cluster.
+    let has_new = status.disks.iter().any(|disk| catalogue.drive(disk.disk.drive()).is_none());
+    Ok((catalogue, if has_new { cluster.shard.status().await? } else { status }))
 }
 
 /// The command that updates this node's entry, unless that is current.
@@ -117,29 +118,26 @@ fn plan_node(
     }))
 }
 
-/// The drives that cannot be registered yet.
+/// The drives that can be registered now.
 ///
 /// A drive is new to the cluster only if none of its parts holds replicas, so all must be open.
 /// A damaged drive is judged by its intact parts, if they hold replicas or are in the catalogue.
-fn partial_drives(
+fn whole_drives(
     catalogue: &Catalogue,
     disks: &DiskInventory,
-    status: &ShardStatus,
-) -> Vec<DriveId> {
+    status: ShardStatus,
+) -> Vec<DiskStatus<DriveId>> {
     let is_identified = |drive: DriveId| {
         let mut parts = status.disks.iter().filter(|it| it.disk.drive() == drive);
         disks.failure(drive).is_some()
             && parts.any(|it| !it.replicas.is_empty() || catalogue.part(it.disk).is_some())
     };
     let is_open = |part| status.disks.iter().any(|it| it.disk == part);
-    status
-        .disks
-        .iter()
-        .map(|it| it.disk.drive())
-        .filter(|it| {
-            catalogue.drive(*it).is_none() && !it.parts().all(is_open) && !is_identified(*it)
-        })
-        .collect()
+    let is_partial = |it: &DriveId| {
+        catalogue.drive(*it).is_none() && !it.parts().all(is_open) && !is_identified(*it)
+    };
+    let partial: Vec<_> = status.disks.iter().map(|it| it.disk.drive()).filter(is_partial).collect();
+    SummedStatus::of(status).disks.into_iter().filter(|it| !partial.contains(&it.disk)).collect()
 }
 
 /// Whether the node that has this node's name is expected to lose it at the next attempt. The
@@ -153,85 +151,94 @@ async fn may_yield_name(cluster: &Cluster, holder: NodeId) -> bool {
         && cluster.summary(holder).await.is_err()
 }
 
-async fn register_disk(
+/// The catalogue's entry for a local disk.
+pub(crate) fn disk_spec(cluster: &Cluster, disks: &DiskInventory, id: DiskId, path: &str) -> DiskSpec {
+    let capacity_bytes = disks.capacity_and_open_time(id.drive()).map_or(0, |(bytes, _)| bytes);
+    DiskSpec { id, node: cluster.me.id, path: path.to_owned(), capacity_bytes }
+}
+
+fn is_registered(catalogue: &Catalogue, entry: &DiskSpec) -> bool {
+    catalogue.parts_of(entry.id).all(|part| catalogue.part(part).is_some())
+        && catalogue.drive(entry.id.drive()).is_some_and(|held| held.spec() == *entry)
+}
+
+async fn register_drive(
     cluster: &Cluster,
     catalogue: &Catalogue,
     disks: &DiskInventory,
-    disk: &DiskStatus<DriveId>,
+    drive: &DiskStatus<DriveId>,
 ) -> bool {
-    let entry = DiskSpec {
-        id: disk.disk.first_part(),
-        node: cluster.me.id,
-        path: disk.label.clone(),
-        capacity_bytes: disks.capacity_and_open_time(disk.disk).map_or(0, |(capacity, _)| capacity),
-    };
-    let has_all_parts = catalogue.parts_of(entry.id).all(|part| catalogue.part(part).is_some());
-    if has_all_parts && catalogue.drive(disk.disk).is_some_and(|held| held.spec() == entry) {
+    let (id, path) = (drive.disk, &drive.label);
+    let entry = disk_spec(cluster, disks, id.first_part(), path);
+    if is_registered(catalogue, &entry) {
         // This node may have taken the disk over since its registration was rejected.
-        disks.set_unregistered(disk.disk, None);
+        disks.set_unregistered(id, None);
         return true;
     }
-    if disks.is_leaving(disk.disk) {
+    if disks.is_leaving(id) {
         return true;
     }
-    let mut claim = disk_claim(cluster, catalogue, disk);
-    if claim == DiskClaim::Removed {
-        // The disk may instead be newer than the catalogue.
-        if cluster.meta.status().leader.is_none() || cluster.check_rollback().await.is_err() {
-            return false;
-        }
-        claim = disk_claim(cluster, &cluster.catalogue(), disk);
-    }
-    let is_owner_silent =
-        matches!(claim, DiskClaim::Inherit(from) if cluster.summary(from).await.is_err());
-    let command = match plan_disk(entry, claim, is_owner_silent) {
-        Ok(command) => command,
-        Err(reason) => return unregistered(cluster, disks, disk, reason),
+    let Some((claim, is_owner_silent)) = observe_claim(cluster, catalogue, drive).await else {
+        return false;
     };
+    // The node keeps running, and the disk gets no replicas.
+    let reject = |reason: String| {
+        if disks.set_unregistered(id, Some(reason.clone())) {
+            tracing::error!(disk = %id, %path, reason, "the cluster rejected a disk");
+            cluster.events.record(format!("disk {path}: is not used: {reason}"));
+        }
+    };
+    let Ok(command) = plan_disk(entry, claim, is_owner_silent).map_err(reject) else { return true };
     let is_inherited = matches!(command, Command::MoveDisk { .. });
     match cluster.propose(command).await {
         Ok(_) => {
             if is_inherited {
-                let path = &disk.label;
-                cluster.events.record(format!(
-                    "disk {path}: taken over with its replicas after a reinstallation"
-                ));
+                let event = format!("disk {path}: taken over with its replicas after a reinstallation");
+                cluster.events.record(event);
             }
-            disks.set_unregistered(disk.disk, None);
-            true
+            disks.set_unregistered(id, None);
         }
-        Err(ProposeError::Rejected(rejected)) => {
-            unregistered(cluster, disks, disk, rejection(&rejected, &disk.label))
-        }
+        Err(ProposeError::Rejected(rejected)) => reject(rejection(&rejected, path)),
         Err(error) => {
-            tracing::debug!(disk = %disk.disk, %error, "a disk is not registered yet");
-            cluster.start.record_obstacle(format!("disk {}: {error}", disk.label));
-            false
+            tracing::debug!(disk = %id, %error, "a disk is not registered yet");
+            cluster.start.record_obstacle(format!("disk {path}: {error}"));
+            return false;
         }
     }
+    true
+}
+
+/// The claim of a drive, and whether its earlier node is silent. It is `None` while that is unknown.
+async fn observe_claim(
+    cluster: &Cluster,
+    catalogue: &Catalogue,
+    drive: &DiskStatus<DriveId>,
+) -> Option<(DiskClaim, bool)> {
+    let mut claim = disk_claim(cluster, catalogue, drive);
+    if claim == DiskClaim::Removed {
+        // The disk may instead be newer than the catalogue.
+        cluster.meta.status().leader?;
+        cluster.check_rollback().await.ok()?;
+        claim = disk_claim(cluster, &cluster.catalogue(), drive);
+    }
+    Some((claim, matches!(claim, DiskClaim::Inherit(from) if cluster.summary(from).await.is_err())))
 }
 
 /// The command that registers a drive, or why the cluster must not use it.
 fn plan_disk(entry: DiskSpec, claim: DiskClaim, is_owner_silent: bool) -> Result<Command, String> {
-    Ok(match claim {
-        DiskClaim::Inherit(from) if is_owner_silent => Command::MoveDisk { disk: entry, from },
-        DiskClaim::Inherit(_) | DiskClaim::Register => Command::PutDisk(entry),
-        DiskClaim::Removed => {
-            let reason = format!(
-                "it holds replicas from before it was removed; to use it again, and to delete those \
-                 of a removed node that no volume needs, run `{}`",
-                advice::take_over_disk(&entry.path)
-            );
-            return Err(reason);
-        }
-        DiskClaim::Foreign => {
-            let or = disk_format::overwrite_hint(Path::new(&entry.path), entry.id.drive());
-            let reason = format!(
-                "it holds replicas that this cluster does not know; choose another disk{or}"
-            );
-            return Err(reason);
-        }
-    })
+    match claim {
+        DiskClaim::Inherit(from) if is_owner_silent => Ok(Command::MoveDisk { disk: entry, from }),
+        DiskClaim::Inherit(_) | DiskClaim::Register => Ok(Command::PutDisk(entry)),
+        DiskClaim::Removed => Err(format!(
+            "it holds replicas from before it was removed; to use it again, and to delete those \
+             of a removed node that no volume needs, run `{}`",
+            advice::take_over_disk(&entry.path)
+        )),
+        DiskClaim::Foreign => Err(format!(
+            "it holds replicas that this cluster does not know; choose another disk{}",
+            disk_format::overwrite_hint(Path::new(&entry.path), entry.id.drive())
+        )),
+    }
 }
 
 /// Withdraws the permission to replace this node, which evidently has its data directory.
@@ -273,37 +280,38 @@ pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig)
     {
         return tracing::debug!(%error, "cannot register the node's role yet");
     }
-    let mine = catalogue.drives().filter(|drive| drive.node == cluster.me.id);
-    let disks = mine.map(|drive| {
+    for command in tag_changes(&catalogue, cluster.me.id, placement) {
+        if let Err(error) = cluster.propose(command).await {
+            return tracing::debug!(%error, "cannot register tags yet");
+        }
+    }
+}
+
+/// The commands that give a registered node and its drives their configured tags.
+fn tag_changes(catalogue: &Catalogue, me: NodeId, placement: &PlacementConfig) -> Vec<Command> {
+    let drives = catalogue.drives().filter(|drive| drive.node == me).map(|drive| {
         let (path, tags) = (Path::new(&drive.path), &placement.disk_tags);
         let tags = tags.get(path).or_else(|| tags.get(disk_parts::whole_of(path))).cloned();
         (TagOwner::Disk(drive.id), tags.unwrap_or_default())
     });
-    let node = (TagOwner::Node(cluster.me.id), placement.tags.clone());
-    let all = disks.chain([node]).filter(|(tag_owner, tags)| catalogue.tags(*tag_owner).0 != *tags);
-    let changed: Vec<_> = all.collect();
-    if changed.is_empty() || catalogue.node(cluster.me.id).is_none() {
-        return;
-    }
-    for (tag_owner, tags) in changed {
-        if let Err(error) = cluster.propose(Command::DeclareTags { owner: tag_owner, tags }).await {
-            return tracing::debug!(%error, "cannot register tags yet");
-        }
-    }
+    let all = drives.chain([(TagOwner::Node(me), placement.tags.clone())]);
+    let changed =
+        all.filter(|(owner, tags)| catalogue.node(me).is_some() && catalogue.tags(*owner).0 != *tags);
+    changed.map(|(owner, tags)| Command::DeclareTags { owner, tags }).collect()
 }
 
 /// Decides about a whole drive from the replicas that it holds.
 pub fn disk_claim(
     cluster: &Cluster,
     catalogue: &Catalogue,
-    disk: &DiskStatus<DriveId>,
+    drive: &DiskStatus<DriveId>,
 ) -> DiskClaim {
     let label = |held: &VolumeReport| ReplicaLabel::from_bytes(&held.replica_label);
-    let labels: Vec<_> = disk.replicas.iter().map(label).collect();
+    let labels: Vec<_> = drive.replicas.iter().map(label).collect();
     let is_awaited = |held: &VolumeReport| catalogue.unconfirmed_stripe(held.stripe).is_some();
-    match catalogue.disk_claim(cluster.meta.status().incarnation, disk.disk, &labels) {
+    match catalogue.disk_claim(cluster.meta.status().incarnation, drive.disk, &labels) {
         // A recovered catalogue also waits for replicas that have no label.
-        DiskClaim::Foreign if disk.replicas.iter().any(is_awaited) => DiskClaim::Register,
+        DiskClaim::Foreign if drive.replicas.iter().any(is_awaited) => DiskClaim::Register,
         claim => claim,
     }
 }
@@ -319,18 +327,4 @@ fn rejection(rejected: &Rejected, path: &str) -> String {
         ),
         other => other.to_string(),
     }
-}
-
-/// Records why a disk was rejected. The node keeps running, and the disk gets no replicas.
-fn unregistered(
-    cluster: &Cluster,
-    disks: &DiskInventory,
-    disk: &DiskStatus<DriveId>,
-    reason: String,
-) -> bool {
-    if disks.set_unregistered(disk.disk, Some(reason.clone())) {
-        tracing::error!(disk = %disk.disk, path = %disk.label, reason, "the cluster rejected a disk");
-        cluster.events.record(format!("disk {}: is not used: {reason}", disk.label));
-    }
-    true
 }

@@ -7,7 +7,7 @@ use holdfast_cluster::{Cluster, PROPOSE_MAX, name_of, peer::CurrentSet, runner::
 use holdfast_engine::runtime::{SetAnswer, SetProposal};
 use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected};
 use holdfast_types::{Epoch, Generation, ReplicaId, StripeId};
-use std::time::Duration;
+use std::{ops::ControlFlow, time::Duration};
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
 /// The capacity of the proposal queue: roughly one for each volume that a node can serve.
@@ -28,6 +28,7 @@ struct ProposedSet {
 }
 
 /// The known outcome of a proposal.
+#[derive(Debug, PartialEq)]
 enum Outcome {
     Answer(SetAnswer),
     Deleted,
@@ -85,66 +86,55 @@ fn record_event(cluster: &Cluster, stripe: StripeId, members: &[ReplicaId]) {
 
 /// Proposes the change once. Returns `None` if the outcome is unknown.
 async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<Outcome> {
-    let command = Command::ChangeSet {
-        stripe: wanted.stripe,
-        epoch: wanted.epoch,
-        generation: wanted.generation,
-        members: wanted.members.clone(),
+    let ProposedSet { stripe, epoch, generation, .. } = *wanted;
+    let commit = |members| {
+        cluster.meta.commit(Command::ChangeSet { stripe, epoch, generation, members }, PROPOSE_MAX)
     };
-    match cluster.meta.commit(command, PROPOSE_MAX).await {
-        Ok(CommandOutcome::Volume(stripe)) => Some(answer_from(CurrentSet::of(&stripe), wanted)),
+    match commit(wanted.members.clone()).await {
+        Ok(CommandOutcome::Volume(now)) => return Some(answer_from(CurrentSet::of(&now), wanted)),
         Ok(other) => {
-            tracing::error!(volume = %wanted.stripe, ?other, "unexpected response to a replica set change");
-            None
+            tracing::error!(volume = %stripe, ?other, "unexpected response to a replica set change");
+            return None;
         }
-        Err(ProposeError::Rejected(Rejected::EpochMoved { held, .. })) => {
-            Some(Outcome::Answer(SetAnswer::Fenced { epoch: held }))
+        Err(ProposeError::Rejected(reason)) => match final_rejection(&reason) {
+            Some(outcome) => return Some(outcome),
+            None => tracing::debug!(volume = %stripe, %reason, "replica set not changed"),
+        },
+        Err(error) => {
+            tracing::debug!(volume = %stripe, %error, "replica set change is not confirmed yet");
+            return None;
         }
-        Err(ProposeError::Rejected(Rejected::NoVolume(_) | Rejected::Deleting(_))) => {
-            Some(Outcome::Deleted)
-        }
-        Err(ProposeError::Rejected(reason)) => {
-            tracing::debug!(volume = %wanted.stripe, %reason, "replica set not changed");
-            // If the volume has just been deleted, the next attempt reports that.
-            let set = cluster.current_set(wanted.stripe).await?;
-            match is_undecided(&set, wanted) {
-                true => finalize_refusal(cluster, wanted, set).await,
-                false => Some(answer_from(set, wanted)),
-            }
-        }
-        Err(
-            error @ (ProposeError::Level(_) | ProposeError::Unavailable(_) | ProposeError::Unknown),
-        ) => {
-            tracing::debug!(volume = %wanted.stripe, %error, "replica set change is not confirmed yet");
-            None
-        }
+    }
+    // If the volume has just been deleted, the next attempt reports that.
+    match after_rejection(cluster.current_set(stripe).await?, wanted) {
+        ControlFlow::Break(outcome) => Some(outcome),
+        ControlFlow::Continue(unchanged) => match commit(unchanged).await {
+            Ok(CommandOutcome::Volume(now)) => Some(answer_from(CurrentSet::of(&now), wanted)),
+            // The caller retries from the start, which determines the outcome.
+            Ok(_) | Err(_) => None,
+        },
     }
 }
 
-/// Whether a duplicate of the rejected proposal could still be accepted.
-fn is_undecided(set: &CurrentSet, wanted: &ProposedSet) -> bool {
-    set.epoch == wanted.epoch && set.generation == wanted.generation
+/// The outcome of a rejection that no duplicate of the proposal can escape.
+fn final_rejection(reason: &Rejected) -> Option<Outcome> {
+    match *reason {
+        Rejected::EpochMoved { held, .. } => Some(Outcome::Answer(SetAnswer::Fenced { epoch: held })),
+        Rejected::NoVolume(_) | Rejected::Deleting(_) => Some(Outcome::Deleted),
+        _ => None,
+    }
 }
 
-/// Makes a rejection final. An earlier attempt that timed out may still be in flight, and the
-/// reason for the rejection (a replica that is not yet marked ready) may disappear before it
-/// arrives. The catalogue would then have a different set from the engine. Committing the unchanged
-/// set under the next generation invalidates any such attempt.
-async fn finalize_refusal(
-    cluster: &Cluster,
-    wanted: &ProposedSet,
-    set: CurrentSet,
-) -> Option<Outcome> {
-    let command = Command::ChangeSet {
-        stripe: wanted.stripe,
-        epoch: wanted.epoch,
-        generation: wanted.generation,
-        members: set.members,
-    };
-    match cluster.meta.commit(command, PROPOSE_MAX).await {
-        Ok(CommandOutcome::Volume(stripe)) => Some(answer_from(CurrentSet::of(&stripe), wanted)),
-        // The caller retries from the start, which determines the outcome.
-        Ok(_) | Err(_) => None,
+/// The outcome of another rejection, or the members whose commit makes it final.
+///
+/// An earlier attempt that timed out may still be in flight, and the reason for the rejection (a
+/// replica that is not yet marked ready) may disappear before it arrives. The catalogue would then
+/// have a different set from the engine. Committing the unchanged set under the next generation
+/// invalidates any such attempt.
+fn after_rejection(set: CurrentSet, wanted: &ProposedSet) -> ControlFlow<Outcome, Vec<ReplicaId>> {
+    match set.epoch == wanted.epoch && set.generation == wanted.generation {
+        true => ControlFlow::Continue(set.members),
+        false => ControlFlow::Break(answer_from(set, wanted)),
     }
 }
 
@@ -153,4 +143,26 @@ fn answer_from(set: CurrentSet, wanted: &ProposedSet) -> Outcome {
         true => SetAnswer::InForce { generation: set.generation, members: set.members },
         false => SetAnswer::Fenced { epoch: set.epoch },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejection_is_final_only_once_the_epoch_or_the_generation_has_moved() {
+        let (stripe, epoch, generation) = (StripeId::from_u128(1), Epoch::new(1), Generation::new(1));
+        let wanted = ProposedSet { stripe, epoch, generation, members: Vec::new() };
+        let members = vec![ReplicaId::from_u128(2)];
+        let answer = |said| ControlFlow::Break(Outcome::Answer(said));
+        let in_force = SetAnswer::InForce { generation: generation.next(), members: members.clone() };
+        for (epoch, generation, expected) in [
+            (epoch, generation, ControlFlow::Continue(members.clone())),
+            (epoch, generation.next(), answer(in_force)),
+            (epoch.next(), generation, answer(SetAnswer::Fenced { epoch: epoch.next() })),
+        ] {
+            let set = CurrentSet { epoch, generation, members: members.clone() };
+            assert_eq!(after_rejection(set, &wanted), expected);
+        }
+    }
 }

@@ -7,6 +7,7 @@ use holdfast_engine::runtime::{ReplicaError, ShardGone};
 use holdfast_meta::{
     Destruction, FoundReplica, LifecyclePhase, ProposeError, ReplicaLabel, RetainReason,
 };
+use holdfast_replica::VolumeReport;
 use holdfast_types::{DiskId, Epoch, NodeId, ReplicaId, StripeId};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,12 @@ pub(super) struct Candidate {
     pub(super) disk: DiskId,
     pub(super) stripe: StripeId,
     pub(super) replica: ReplicaId,
+}
+
+impl Candidate {
+    pub(super) fn of(disk: DiskId, held: &VolumeReport) -> Self {
+        Self { disk, stripe: held.stripe, replica: held.replica }
+    }
 }
 
 /// The permission to destroy one replica, once and soon. It cannot be copied or stored.

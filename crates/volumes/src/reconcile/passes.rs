@@ -72,10 +72,8 @@ impl Passes {
                 cluster.close_departed();
                 reconciler.forget_unlisted(&catalogue);
                 let all = reconciler.local_stripes(&catalogue).await?;
-                reconciler
-                    .release_origins(&catalogue)
-                    .await
-                    .map_err(|_| NodeError::shard_gone())?;
+                let released = reconciler.release_origins(&catalogue).await;
+                released.map_err(|_| NodeError::shard_gone())?;
                 tracker.resynced(all.len(), now);
                 cluster.work.add(Work::Resync, all.len());
                 all
@@ -109,7 +107,7 @@ impl Reconciler {
         runner::run(passes).await.map_or(Ok(()), Err)
     }
 
-    /// Reconciles `volumes`, and records which of them need another pass.
+    /// Reconciles `stripes`, and records which of them need another pass.
     async fn run_pass(
         &mut self,
         catalogue: &Catalogue,
@@ -129,12 +127,8 @@ impl Reconciler {
                 return Ok(());
             }
             for &stripe in batch {
-                match is_at_rest(
-                    catalogue,
-                    self.cluster.me.id,
-                    stripe,
-                    &local_replicas(&status, stripe),
-                ) {
+                let held = local_replicas(&status, stripe);
+                match is_at_rest(catalogue, self.cluster.me.id, stripe, &held) {
                     true => unfinished.remove(&stripe),
                     false => unfinished.insert(stripe),
                 };
@@ -146,7 +140,7 @@ impl Reconciler {
         }
     }
 
-    /// The volumes that the catalogue places on this node, and those of which a disk holds a replica.
+    /// The stripes that the catalogue places on this node, and those of which a disk holds a replica.
     async fn local_stripes(&self, catalogue: &Catalogue) -> Result<BTreeSet<StripeId>, NodeError> {
         let status = self.cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
         let held = status.disks.iter().flat_map(|disk| &disk.replicas).map(|held| held.stripe);

@@ -50,12 +50,8 @@ impl Reconciler {
             let listed = latest.stripe(stripe.id).filter(|it| it.set.all().any(|it| it == member));
             action = listed.and_then(|stripe| replica_action(&latest, stripe, member, disk));
         }
-        match action {
-            Some(action) => {
-                self.carry_out(action, stripe, member, disk.report(member.replica)).await
-            }
-            None => true,
-        }
+        let Some(action) = action else { return true };
+        self.carry_out(action, stripe, member, disk.report(member.replica)).await
     }
 
     async fn carry_out(
@@ -106,7 +102,7 @@ impl Reconciler {
                     Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot delete a replica yet"),
                 }
             }
-            ReplicaAction::Discard => self.discard(disk, id, replica),
+            ReplicaAction::Discard => self.discard(candidate),
             ReplicaAction::Propose(command) => return self.propose(command).await,
             ReplicaAction::BeginHistory { epoch, history } => self.heal(replica, async move {
                 match shard.begin_history(disk, (id, replica), epoch, history).await {
@@ -179,12 +175,8 @@ impl Reconciler {
                     false => "a replacement is built from the other replicas",
                 };
                 tracing::error!(volume = %id, %name, %replica, %disk, "a page of the replica's map is damaged; {next}");
-                self.cluster.events.record_for(
-                    id,
-                    format!(
-                        "volume {name}: a page of the map of this node's replica is damaged; {next}"
-                    ),
-                );
+                let damage = "a page of the map of this node's replica is damaged";
+                self.cluster.events.record_for(id, format!("volume {name}: {damage}; {next}"));
             }
             ReplicaFault::DamagedLog => {
                 tracing::error!(

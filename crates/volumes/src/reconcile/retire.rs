@@ -76,9 +76,8 @@ async fn retire_all(cluster: Cluster, retired: Vec<Candidate>, reported: Reporte
         match outcome {
             Ok(()) => drop(reported.remove(&replica)),
             Err(Refusal::Retained(reason)) if reported.insert(replica) => {
-                let name = cluster
-                    .volume(stripe.volume())
-                    .map_or(stripe.volume().to_string(), |it| it.name.to_string());
+                let id = stripe.volume();
+                let name = cluster.volume(id).map_or(id.to_string(), |it| it.name.to_string());
                 tracing::info!(volume = %stripe, name, %replica, %reason, "superseded replica kept");
                 cluster.events.record_for(stripe, format!(
                     "volume {name}: the superseded replica on {} is kept for now, because {reason}",

@@ -5,10 +5,11 @@ use holdfast_cluster::{PROPOSE_MAX, runner::Retry};
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, LabelReport, LifecyclePhase, ProposeError, ReplicaLabel,
-    SnapshotChange, StripeRef,
+    ReplicaMember, SnapshotChange, StripeRef,
 };
-use holdfast_replica::{NewVolume, VolumeReport};
+use holdfast_replica::NewVolume;
 use holdfast_types::{DiskId, ReplicaId, SnapshotId};
+use holdfast_wire::snapshot::SnapshotReport;
 use std::time::Duration;
 
 /// How long one attempt to create a clone waits for the disk to apply a new snapshot.
@@ -49,17 +50,6 @@ impl Reconciler {
             // If this fails, the next pass finds the replica and reports it.
             let _ = cluster.propose(Command::ReplicaReady { stripe, replica }).await;
         });
-    }
-
-    /// Deletes the replica `held` of a volume that the catalogue lacks, if it is the view of a
-    /// snapshot that a recovery has forgotten.
-    pub(super) fn delete_forgotten_view(&mut self, disk: DiskId, held: &VolumeReport) {
-        let is_forgotten = |label: ReplicaLabel| {
-            label.name.is_snapshot_view() && label.incarnation < self.cluster.last_gap()
-        };
-        if ReplicaLabel::from_bytes(&held.replica_label).is_some_and(is_forgotten) {
-            self.discard(disk, held.stripe, held.replica);
-        }
     }
 
     /// Lets the disks merge the origins whose snapshots are deleted and that no other clone needs.
@@ -109,22 +99,19 @@ impl Reconciler {
             let Ok(held) = self.cluster.shard.snapshots(disk, stripe.id).await else {
                 return true;
             };
-            let request = Command::Snapshot(SnapshotChange::RequestCheck(stripe.volume.id));
-            let has_forgotten = |catalogue: &Catalogue| {
-                let mut unknown =
-                    held.iter().filter(|it| catalogue.snapshot(it.id.whole()).is_none());
-                unknown.any(|it| self.cluster.may_have_forgotten(stripe.id, it.id, it.lsn))
-            };
             // A replica can receive a new snapshot before its node's catalogue does.
-            if has_forgotten(catalogue)
-                && (self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err()
-                    || has_forgotten(&self.cluster.catalogue()) && !self.propose(request).await)
-            {
-                return false;
+            if self.check_request(catalogue, stripe, &held).is_some() {
+                if self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
+                    return false;
+                }
+                if let Some(request) = self.check_request(&self.cluster.catalogue(), stripe, &held)
+                    && !self.propose(request).await
+                {
+                    return false;
+                }
             }
-            if catalogue.snapshots_of(stripe.volume.id).next().is_some()
-                && let Some(voter) = stripe.set.members.iter().find(|it| it.replica == replica)
-                && self.cluster.check_listed_snapshots(stripe, voter).await.is_none()
+            if let Some(voter) = voter_with_snapshots(catalogue, stripe, replica)
+                && self.cluster.check_listed_snapshots(stripe, &voter).await.is_none()
             {
                 // A later pass searches again.
                 return true;
@@ -133,4 +120,26 @@ impl Reconciler {
         self.searched.insert(replica);
         true
     }
+
+    /// The command that requests a check, if `catalogue` may have forgotten one of the `held` snapshots.
+    fn check_request(
+        &self,
+        catalogue: &Catalogue,
+        stripe: StripeRef<'_>,
+        held: &[SnapshotReport],
+    ) -> Option<Command> {
+        let mut unknown = held.iter().filter(|it| catalogue.snapshot(it.id.whole()).is_none());
+        let has_forgotten = unknown.any(|it| self.cluster.may_have_forgotten(stripe.id, it.id, it.lsn));
+        has_forgotten.then_some(Command::Snapshot(SnapshotChange::RequestCheck(stripe.volume.id)))
+    }
+}
+
+/// The member for `replica`, if that votes and so must have snapshots that the catalogue lists.
+fn voter_with_snapshots(
+    catalogue: &Catalogue,
+    stripe: StripeRef<'_>,
+    replica: ReplicaId,
+) -> Option<ReplicaMember> {
+    catalogue.snapshots_of(stripe.volume.id).next()?;
+    stripe.set.members.iter().find(|it| it.replica == replica).copied()
 }
