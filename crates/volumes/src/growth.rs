@@ -54,7 +54,8 @@ pub async fn resize(
     check_size(resize.size_bytes).map_err(|refusal| refusal.answer(cluster))?;
     let volume = preconditions::volume(cluster, name, expect).await?;
     let change = Change::Size(resize.size_bytes);
-    Box::pin(Growth { volume: volume.clone(), expect: expect.clone(), change }.run(cluster)).await?;
+    Box::pin(Growth { volume: volume.clone(), expect: expect.clone(), change }.run(cluster))
+        .await?;
     let overcommit = overcommit::overcommit_warning(cluster, volume.id, resize.size_bytes);
     Ok(both(overcommit, Some(wait_resized(cluster, &volume, resize.size_bytes).await.to_owned())))
 }
@@ -104,8 +105,12 @@ impl Growth {
             return result;
         }
         let remedy = match turn.has_changed() {
-            Ok(_) => "the change takes effect when they have moved; repeat the request to confirm that",
-            Err(_) => "another request is waiting for that too; repeat this one when they have moved",
+            Ok(_) => {
+                "the change takes effect when they have moved; repeat the request to confirm that"
+            }
+            Err(_) => {
+                "another request is waiting for that too; repeat this one when they have moved"
+            }
         };
         Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InProgress))
     }
@@ -147,7 +152,9 @@ impl Growth {
     async fn apply(&self, cluster: &Cluster, volume: &Volume) -> Result<(), ErrorBody> {
         let expect = &self.expect;
         let resize = match &self.change {
-            Change::Size(size_bytes) => Command::Resize { volume: volume.id, size_bytes: *size_bytes },
+            Change::Size(size_bytes) => {
+                Command::Resize { volume: volume.id, size_bytes: *size_bytes }
+            }
             Change::Settings(patch) => {
                 return settings::apply(cluster, volume, expect, patch.clone()).await;
             }
@@ -195,7 +202,11 @@ pub(crate) fn cancel_reservation(cluster: &Cluster, volume: VolumeId) {
 }
 
 /// Starts one round of moves, and waits for its end. Returns `false` if no move would help.
-async fn move_replicas(cluster: &Cluster, after: &Volume, until: Instant) -> Result<bool, ErrorBody> {
+async fn move_replicas(
+    cluster: &Cluster,
+    after: &Volume,
+    until: Instant,
+) -> Result<bool, ErrorBody> {
     let facts = Box::pin(room::observe(cluster, &[], after.settings.reserve)).await;
     let Some(commands) = plan(&facts, after) else { return Ok(false) };
     for command in commands {
@@ -273,7 +284,8 @@ mod tests {
 
     #[test]
     fn a_newer_growth_replaces_an_older_one_unless_that_is_larger() {
-        let change = |size: Option<u64>| size.map_or(Change::Settings(patch(None, None)), Change::Size);
+        let change =
+            |size: Option<u64>| size.map_or(Change::Settings(patch(None, None)), Change::Size);
         for (older, newer, is_replaced) in [
             (Some(2), Some(2), true),
             (Some(2), Some(3), true),

@@ -16,9 +16,9 @@ pub(crate) fn overcommit_warning(
         *parts.entry(copy.disk.drive()).or_default() +=
             size_bytes / u64::from(volume.stripe_count());
     }
-    let disks =
+    let drives =
         parts.into_iter().filter_map(|(drive, bytes)| Some((catalogue.drive(drive)?, bytes)));
-    let (drive, bytes) = disks
+    let (drive, bytes) = drives
         .filter(|(drive, bytes)| *bytes > drive.capacity_bytes)
         .max_by_key(|(drive, bytes)| bytes - drive.capacity_bytes)?;
     let (size, capacity, node) =

@@ -102,7 +102,8 @@ impl Reconciler {
             return Ok(false);
         }
         // Unconfirmed volumes are skipped, because their catalogue records may be outdated.
-        let (me, stripes) = (self.cluster.me.id, stripes.iter().filter_map(|it| catalogue.stripe(*it)));
+        let (me, stripes) =
+            (self.cluster.me.id, stripes.iter().filter_map(|it| catalogue.stripe(*it)));
         for stripe in stripes.filter(|stripe| stripe.unconfirmed.is_none()) {
             for copy in stripe.set.all().filter(|copy| copy.node == me) {
                 if !self.reconcile_replica(catalogue, stripe, copy, status).await
@@ -156,7 +157,8 @@ impl Reconciler {
     fn unfloored(&self, status: &ShardStatus) -> Vec<Candidate> {
         let working = status.disks.iter().filter(|disk| disk.failure.is_none());
         let all = working.flat_map(|it| it.replicas.iter().map(|held| (it.disk, held)));
-        let due = all.filter(|(_, held)| !held.floored && !self.healing.contains_key(&held.replica));
+        let due =
+            all.filter(|(_, held)| !held.floored && !self.healing.contains_key(&held.replica));
         due.map(|(disk, held)| Candidate::of(disk, held)).collect()
     }
 

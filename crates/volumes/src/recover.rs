@@ -7,7 +7,7 @@
 //! 2. Each stripe that needs a recovery gets a source replica.
 //! 3. Those stripes, one by one, start a new history from their sources.
 
-pub(crate) mod data_loss;
+mod data_loss;
 mod histories;
 mod observe;
 pub mod orphans;
@@ -24,7 +24,7 @@ use holdfast_cluster::{
     api::{errors, preconditions},
     runner::Retry,
 };
-use holdfast_meta::{Command, FeatureLevel, ProposeError, Rejected, ReplicaMember, Volume};
+use holdfast_meta::{Command, FeatureLevel, ProposeError, Rejected, ReplicaMember};
 use holdfast_types::{HistoryId, StripeId, VolumeId, advice};
 use refusal::Refusal;
 use report::Outcome;
@@ -151,7 +151,7 @@ async fn current_facts(
 ) -> Result<Facts, ErrorBody> {
     errors::catch_up(cluster).await?;
     let catalogue = cluster.catalogue();
-    let volume: &Volume = catalogue.volume(id).ok_or_else(|| errors::no_volume(&id.to_string()))?;
+    let volume = catalogue.volume(id).ok_or_else(|| errors::no_volume(&id.to_string()))?;
     preconditions::check(cluster, volume, expect)?;
     Ok(Box::pin(observe::facts(cluster, &catalogue, volume, only)).await)
 }
@@ -210,7 +210,7 @@ async fn finish(
     (source, history): (ReplicaMember, HistoryId),
     outcome: Outcome,
 ) -> String {
-    let (cluster, name, summary) = (cluster, facts.volume.shown_name(), &outcome.summary);
+    let (name, summary) = (facts.volume.shown_name(), &outcome.summary);
     let event = format!("volume {name}: recovered with possible data loss; {summary}");
     cluster.events.record_for(stripe, event);
     tracing::warn!(volume = %stripe, name, replica = %source.replica, %history, "volume recovered with possible data loss; {summary}");

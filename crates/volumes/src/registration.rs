@@ -136,7 +136,8 @@ fn whole_drives(
     let is_partial = |it: &DriveId| {
         catalogue.drive(*it).is_none() && !it.parts().all(is_open) && !is_identified(*it)
     };
-    let partial: Vec<_> = status.disks.iter().map(|it| it.disk.drive()).filter(is_partial).collect();
+    let partial: Vec<_> =
+        status.disks.iter().map(|it| it.disk.drive()).filter(is_partial).collect();
     SummedStatus::of(status).disks.into_iter().filter(|it| !partial.contains(&it.disk)).collect()
 }
 
@@ -152,7 +153,12 @@ async fn may_yield_name(cluster: &Cluster, holder: NodeId) -> bool {
 }
 
 /// The catalogue's entry for a local disk.
-pub(crate) fn disk_spec(cluster: &Cluster, disks: &DiskInventory, id: DiskId, path: &str) -> DiskSpec {
+pub(crate) fn disk_spec(
+    cluster: &Cluster,
+    disks: &DiskInventory,
+    id: DiskId,
+    path: &str,
+) -> DiskSpec {
     let capacity_bytes = disks.capacity_and_open_time(id.drive()).map_or(0, |(bytes, _)| bytes);
     DiskSpec { id, node: cluster.me.id, path: path.to_owned(), capacity_bytes }
 }
@@ -193,7 +199,8 @@ async fn register_drive(
     match cluster.propose(command).await {
         Ok(_) => {
             if is_inherited {
-                let event = format!("disk {path}: taken over with its replicas after a reinstallation");
+                let event =
+                    format!("disk {path}: taken over with its replicas after a reinstallation");
                 cluster.events.record(event);
             }
             disks.set_unregistered(id, None);
@@ -295,8 +302,8 @@ fn tag_changes(catalogue: &Catalogue, me: NodeId, placement: &PlacementConfig) -
         (TagOwner::Disk(drive.id), tags.unwrap_or_default())
     });
     let all = drives.chain([(TagOwner::Node(me), placement.tags.clone())]);
-    let changed =
-        all.filter(|(owner, tags)| catalogue.node(me).is_some() && catalogue.tags(*owner).0 != *tags);
+    let changed = all
+        .filter(|(owner, tags)| catalogue.node(me).is_some() && catalogue.tags(*owner).0 != *tags);
     changed.map(|(owner, tags)| Command::DeclareTags { owner, tags }).collect()
 }
 

@@ -179,7 +179,8 @@ impl RepairController {
         stripes: Vec<StripeRef<'a>>,
         states: &'a NodeStates,
     ) -> Facts<'a> {
-        let (Term { observer, baseline, unsettled, .. }, rules) = (&mut self.term, self.cluster.rules);
+        let (Term { observer, baseline, unsettled, .. }, rules) =
+            (&mut self.term, self.cluster.rules);
         let observed = observer.observe((catalogue, &stripes), states, rules, Instant::now());
         let facts = Facts { catalogue, rules, stripes, states, observed, checked_keys: [].into() };
         *unsettled = plan::unsettled(&facts);

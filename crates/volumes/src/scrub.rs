@@ -5,7 +5,7 @@
 //! `scrubs` in the data directory has a version line, followed by one line per volume with the time
 //! and result of its last scrub.
 
-pub(crate) mod compare;
+mod compare;
 mod detached;
 mod snapshots;
 pub mod verify;
@@ -62,14 +62,9 @@ impl ScrubSchedule {
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             Err(error) => return Err(error),
         };
-        let (asked, unfinished, woken) = Default::default();
-        Ok(Self {
-            file: Arc::new(file),
-            records: Arc::new(Mutex::new(held)),
-            requested: asked,
-            unfinished,
-            woken,
-        })
+        let (file, records) = (Arc::new(file), Arc::new(Mutex::new(held)));
+        let (requested, unfinished, woken) = Default::default();
+        Ok(Self { file, records, requested, unfinished, woken })
     }
 
     /// Returns a volume's last scrub result and its current progress.
@@ -211,32 +206,6 @@ impl Controller for Scrubber {
     }
 }
 
-/// Returns the next volume that this node should scrub, if any is due.
-async fn next(
-    cluster: &Cluster,
-    scrubs: &ScrubSchedule,
-    seen: &mut Arc<Catalogue>,
-    config: ScrubConfig,
-) -> Option<StripeId> {
-    let served = cluster.shard.gather(|shard| shard.running_engines()).await.ok()?;
-    let catalogue = cluster.catalogue();
-    let unused = detached::volumes(&catalogue, cluster.me.id);
-    let served: BTreeSet<StripeId> = served.into_iter().chain(unused).collect();
-    let earlier = std::mem::replace(seen, catalogue.clone());
-    if earlier.volume_count() == 0 && catalogue.volume_count() > 0 {
-        // These volumes were deleted while the node was down.
-        scrubs.records.lock().retain(|stripe, _| catalogue.stripe(*stripe).is_some());
-    }
-    let exists = |stripe| (stripe, catalogue.stripe(stripe).is_some());
-    if scrubs.sync_volumes(catalogue.changed_stripes(&earlier).map(exists)) {
-        // Without this save, every restart would postpone a new volume's first scrub.
-        save(scrubs).await;
-    }
-    scrubs
-        .take_next(&served, config.every_ms / 1000, Instant::now())
-        .filter(|id| catalogue.stripe(*id).is_some())
-}
-
 async fn save(scrubs: &ScrubSchedule) {
     let scrubs = scrubs.clone();
     let saved = tokio::task::spawn_blocking(move || scrubs.save()).await;
@@ -250,9 +219,30 @@ impl Scrubber {
         Self { cluster, scrubs, config, seen: Arc::default(), running: None }
     }
 
-    async fn begin(&mut self) -> Option<Run> {
+    /// Returns the next stripe that this node should scrub, if any is due.
+    async fn next_due(&mut self) -> Option<StripeId> {
         let Self { cluster, scrubs, config, seen, .. } = self;
-        let id = next(cluster, scrubs, seen, *config).await?;
+        let served = cluster.shard.gather(|shard| shard.running_engines()).await.ok()?;
+        let catalogue = cluster.catalogue();
+        let unused = detached::stripes(&catalogue, cluster.me.id);
+        let served: BTreeSet<StripeId> = served.into_iter().chain(unused).collect();
+        let earlier = std::mem::replace(seen, catalogue.clone());
+        if earlier.volume_count() == 0 && catalogue.volume_count() > 0 {
+            // These volumes were deleted while the node was down.
+            scrubs.records.lock().retain(|stripe, _| catalogue.stripe(*stripe).is_some());
+        }
+        let exists = |stripe| (stripe, catalogue.stripe(stripe).is_some());
+        if scrubs.sync_volumes(catalogue.changed_stripes(&earlier).map(exists)) {
+            // Without this save, every restart would postpone a new volume's first scrub.
+            save(scrubs).await;
+        }
+        let due = scrubs.take_next(&served, config.every_ms / 1000, Instant::now());
+        due.filter(|id| catalogue.stripe(*id).is_some())
+    }
+
+    async fn begin(&mut self) -> Option<Run> {
+        let id = self.next_due().await?;
+        let Self { cluster, scrubs, config, seen, .. } = self;
         // An interrupted scrub starts over after a full interval, so that one offline replica cannot
         // keep the others from being read on schedule.
         let (every, unfinished) =
@@ -276,22 +266,18 @@ impl Scrubber {
             cluster.events.record(format!(
                 "volume {stripe}: scrub repaired {mended} bad copies of blocks and could not repair \
                  {unmended}; {different} blocks differ between replicas"
-        ));
+            ));
         }
         if let Err(why) = ended {
             if is_new {
-                cluster
-                    .events
-                    .record_for(id, format!("volume {name}: scrub did not finish: {why}"));
+                let event = format!("volume {name}: scrub did not finish: {why}");
+                cluster.events.record_for(id, event);
             }
             // A request that arrived meanwhile starts a new scrub at once instead of resuming this one.
             if !scrubs.requested.lock().contains_key(&id) {
                 scrubs.unfinished.lock().insert(id, (scrub, began));
-                scrubs
-                    .requested
-                    .lock()
-                    .entry(id)
-                    .or_insert(Instant::now() + RESUME_DELAY.min(every.max(POLL_INTERVAL_MIN)));
+                let resume_at = Instant::now() + RESUME_DELAY.min(every.max(POLL_INTERVAL_MIN));
+                scrubs.requested.lock().entry(id).or_insert(resume_at);
             }
             scrubs.set(id, |known| known.percent = None);
             return;

@@ -119,7 +119,9 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<Outcome
 /// The outcome of a rejection that no duplicate of the proposal can escape.
 fn final_rejection(reason: &Rejected) -> Option<Outcome> {
     match *reason {
-        Rejected::EpochMoved { held, .. } => Some(Outcome::Answer(SetAnswer::Fenced { epoch: held })),
+        Rejected::EpochMoved { held, .. } => {
+            Some(Outcome::Answer(SetAnswer::Fenced { epoch: held }))
+        }
         Rejected::NoVolume(_) | Rejected::Deleting(_) => Some(Outcome::Deleted),
         _ => None,
     }
@@ -151,11 +153,13 @@ mod tests {
 
     #[test]
     fn a_rejection_is_final_only_once_the_epoch_or_the_generation_has_moved() {
-        let (stripe, epoch, generation) = (StripeId::from_u128(1), Epoch::new(1), Generation::new(1));
+        let (stripe, epoch, generation) =
+            (StripeId::from_u128(1), Epoch::new(1), Generation::new(1));
         let wanted = ProposedSet { stripe, epoch, generation, members: Vec::new() };
         let members = vec![ReplicaId::from_u128(2)];
         let answer = |said| ControlFlow::Break(Outcome::Answer(said));
-        let in_force = SetAnswer::InForce { generation: generation.next(), members: members.clone() };
+        let in_force =
+            SetAnswer::InForce { generation: generation.next(), members: members.clone() };
         for (epoch, generation, expected) in [
             (epoch, generation, ControlFlow::Continue(members.clone())),
             (epoch, generation.next(), answer(in_force)),

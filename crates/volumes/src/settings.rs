@@ -2,7 +2,11 @@
 
 pub(crate) mod plan;
 
-use crate::{creation::Refusal, growth::{self, Change, Growth}, provisioning};
+use crate::{
+    creation::Refusal,
+    growth::{self, Change, Growth},
+    provisioning,
+};
 use holdfast_api::types::{ErrorBody, Expect, VolumePatch};
 use holdfast_cluster::{
     Cluster,

@@ -2,10 +2,12 @@
 //! [`plan`] decides.
 
 use super::{
-    Request, both,
+    Request, both, default_replicas,
     disks::{healthy_disks, survey},
     plan::{self, Facts, Need, Survey, Unplanned},
-    default_replicas, proposal, request::check_completion, required_level, wait_ready,
+    proposal,
+    request::check_completion,
+    required_level, wait_ready,
 };
 use crate::{
     overcommit, settings,
@@ -179,7 +181,8 @@ pub async fn complete(
     held: &Volume,
     lacking: SettingsPatch,
 ) -> Result<Option<String>, ErrorBody> {
-    check_completion(held, &lacking, cluster.meta.feature_level()).map_err(|it| it.answer(cluster))?;
+    check_completion(held, &lacking, cluster.meta.feature_level())
+        .map_err(|it| it.answer(cluster))?;
     settings::apply(cluster, held, &Expect::default(), lacking).await?;
     wait_ready(cluster, held.id).await
 }

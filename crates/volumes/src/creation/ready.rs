@@ -49,7 +49,11 @@ enum Step {
     Answer(Result<Option<String>, ErrorBody>),
     Wait(Duration),
     /// The wait goes on if enough `members` for a quorum are still being stored.
-    WaitIfApplying { members: Vec<ReplicaMember>, needed: usize, otherwise: ErrorBody },
+    WaitIfApplying {
+        members: Vec<ReplicaMember>,
+        needed: usize,
+        otherwise: ErrorBody,
+    },
 }
 
 fn plan(catalogue: &Catalogue, volume: &Volume, waited: Duration, limit: Duration) -> Step {
@@ -59,8 +63,10 @@ fn plan(catalogue: &Catalogue, volume: &Volume, waited: Duration, limit: Duratio
     let (members, all) = (stripe.set.members.clone(), stripe.set.members.len());
     let (ready, quorum) = (all - lacks(&stripe), all / 2 + 1);
     let late = members.iter().filter(|copy| !copy.ready).map(|copy| name_in(catalogue, copy.node));
-    let summary =
-        format!("{ready} of {all} replicas are ready; missing: {}", Vec::from_iter(late).join(", "));
+    let summary = format!(
+        "{ready} of {all} replicas are ready; missing: {}",
+        Vec::from_iter(late).join(", ")
+    );
     let limit = if ready >= quorum { ALL_READY_MAX } else { limit };
     if ready == all {
         return Step::Answer(Ok(None));
@@ -88,13 +94,9 @@ mod tests {
     #[test]
     fn a_creation_waits_long_for_a_quorum_and_briefly_for_the_rest() {
         let (catalogue, mut volume) = holdfast_fixtures::after(&[]);
-        for (ready, waited_s, expected) in [
-            (3, 0, "ready"),
-            (2, 2, "waits"),
-            (2, 3, "notice"),
-            (1, 19, "waits"),
-            (1, 20, "fails"),
-        ] {
+        for (ready, waited_s, expected) in
+            [(3, 0, "ready"), (2, 2, "waits"), (2, 3, "notice"), (1, 19, "waits"), (1, 20, "fails")]
+        {
             for (index, copy) in volume.stripes[0].set.members.iter_mut().enumerate() {
                 copy.ready = index < ready;
             }

@@ -1,7 +1,10 @@
 //! Asks nodes whether they meet the needs of a change to an attachment.
 
 use super::plan::{Delay, Need, Refusal};
-use holdfast_cluster::{Cluster, REPORT_MAX, Scope, name_of, peer::Topic, restricted_processes::DOWN_AFTER_MS, runner::Retry};
+use holdfast_cluster::{
+    Cluster, REPORT_MAX, Scope, name_of, peer::Topic, restricted_processes::DOWN_AFTER_MS,
+    runner::Retry,
+};
 use holdfast_meta::Volume;
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, time::Duration};

@@ -25,16 +25,23 @@ enum Step<'a> {
 impl Reconciler {
     /// Reports or updates the local replicas' labels. Returns `false` if the metadata group was
     /// needed but unavailable.
-    pub(super) async fn update_labels(&mut self, catalogue: &Catalogue, status: &ShardStatus) -> bool {
+    pub(super) async fn update_labels(
+        &mut self,
+        catalogue: &Catalogue,
+        status: &ShardStatus,
+    ) -> bool {
         let incarnation = self.cluster.meta.status().incarnation;
-        for DiskStatus { disk, label, replicas, .. } in status.disks.iter().filter(|it| it.failure.is_none()) {
+        for DiskStatus { disk, label, replicas, .. } in
+            status.disks.iter().filter(|it| it.failure.is_none())
+        {
             let (mut reports, mut states) = (Vec::new(), Vec::new());
             for held in replicas {
                 match self.plan_label(catalogue, *disk, held, incarnation) {
                     Some(Step::Discard) => self.discard(Candidate::of(*disk, held)),
                     Some(Step::Write(bytes)) => {
                         let (shard, copy) = (&self.cluster.shard, (held.stripe, held.replica));
-                        if let Err(error) = shard.set_replica_label(*disk, copy, bytes.into()).await {
+                        if let Err(error) = shard.set_replica_label(*disk, copy, bytes.into()).await
+                        {
                             tracing::debug!(volume = %held.stripe, %error, "cannot write the replica's label yet");
                         }
                     }
@@ -43,7 +50,9 @@ impl Reconciler {
                         // the volume, and the catalogue then ignores such corrections. The first
                         // engine must also know whether to check the snapshots.
                         if !self.restore_lineage(catalogue, &report).await
-                            || !self.search_for_snapshots(catalogue, stripe, *disk, held.replica).await
+                            || !self
+                                .search_for_snapshots(catalogue, stripe, *disk, held.replica)
+                                .await
                         {
                             return false;
                         }

@@ -129,7 +129,8 @@ impl Reconciler {
         held: &[SnapshotReport],
     ) -> Option<Command> {
         let mut unknown = held.iter().filter(|it| catalogue.snapshot(it.id.whole()).is_none());
-        let has_forgotten = unknown.any(|it| self.cluster.may_have_forgotten(stripe.id, it.id, it.lsn));
+        let has_forgotten =
+            unknown.any(|it| self.cluster.may_have_forgotten(stripe.id, it.id, it.lsn));
         has_forgotten.then_some(Command::Snapshot(SnapshotChange::RequestCheck(stripe.volume.id)))
     }
 }

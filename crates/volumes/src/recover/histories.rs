@@ -4,8 +4,7 @@
 //! A stripe without a diverged replica has only the current history, because its returning replicas
 //! have caught up. No stripe can undo writes, so choosing the other history then mixes the two.
 
-use super::survey::StripeSurvey;
-use crate::recover::data_loss::SurvivingReplica;
+use super::{data_loss::SurvivingReplica, survey::StripeSurvey};
 use holdfast_meta::Doubt;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -91,11 +90,8 @@ pub(super) fn list(stripes: &[u32]) -> String {
 /// Returns `None` for a replica that is unreachable, or that an earlier recovery has abandoned.
 fn history_of(stripe: &StripeSurvey, copy: &SurvivingReplica) -> Option<History> {
     let is_comparable = copy.found.as_ref().is_ok_and(|it| it.history == stripe.record.history);
-    (is_comparable || copy.has_diverged() && copy.found.is_ok()).then_some(if copy.has_diverged() {
-        History::Diverged
-    } else {
-        History::Current
-    })
+    let history = if copy.has_diverged() { History::Diverged } else { History::Current };
+    (is_comparable || copy.has_diverged() && copy.found.is_ok()).then_some(history)
 }
 
 /// The most up-to-date usable replica with this history. The first one wins a tie.

@@ -2,9 +2,9 @@
 
 use super::{
     CHECK_MAX,
+    data_loss::SurvivingReplica,
     survey::{self, Blocks, Engine, Facts, StripeSurvey},
 };
-use crate::recover::data_loss::SurvivingReplica;
 use futures_util::future::join_all;
 use holdfast_cluster::{
     Cluster, Scope, name_of,

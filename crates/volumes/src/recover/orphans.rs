@@ -5,7 +5,7 @@ mod plan;
 
 use holdfast_api::types::{ErrorBody, StrayVolume};
 use holdfast_cluster::{
-    Cluster,
+    Cluster, REPORT_MAX,
     api::errors,
     name_of,
     peer::{OrphanReplica, PeerQuery, PeerResponse},
@@ -13,15 +13,13 @@ use holdfast_cluster::{
 use holdfast_local::clock::now_ms;
 use holdfast_types::{BLOCK_BYTES, NodeId, VolumeId};
 use plan::{OrphansByVolume, Refusal};
-use std::{collections::BTreeSet, time::Duration};
-
-const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
+use std::{cmp::Reverse, collections::BTreeSet};
 
 /// Collects the orphaned replicas of all reachable nodes.
 async fn collect(cluster: &Cluster) -> OrphansByVolume {
     let nodes = cluster.catalogue().storage_nodes().map(|node| node.id).collect();
     let mut found = OrphansByVolume::new();
-    for (node, answer) in cluster.query_each(nodes, PeerQuery::Orphans, QUERY_TIMEOUT).await {
+    for (node, answer) in cluster.query_each(nodes, PeerQuery::Orphans, REPORT_MAX).await {
         // Earlier releases do not support this query.
         if let Ok(PeerResponse::Orphans(orphans)) = answer {
             for orphan in orphans {
@@ -32,8 +30,8 @@ async fn collect(cluster: &Cluster) -> OrphansByVolume {
     for orphans in found.values_mut() {
         // Within each stripe, the replica with the most recent label comes first.
         orphans.sort_by_key(|(node, OrphanReplica { label: report, .. })| {
-            let rank = report.replica_label.as_ref().map(|replica_label| replica_label.rank());
-            (report.stripe, std::cmp::Reverse((rank, report.promised)), *node)
+            let rank = report.replica_label.as_ref().map(|it| it.rank());
+            (report.stripe, Reverse((rank, report.promised)), *node)
         });
     }
     found
@@ -44,16 +42,14 @@ pub async fn list(cluster: &Cluster) -> Vec<StrayVolume> {
         let best = orphans.first().map(|(_, orphan)| &orphan.label);
         let replica_label = best.and_then(|report| report.replica_label.as_ref());
         let logged = best.map_or(0, |report| report.blocks * BLOCK_BYTES as u64);
-        let (mut nodes, mut seen) =
-            (Vec::from_iter(orphans.iter().map(|(node, _)| *node)), BTreeSet::new());
-        nodes.retain(|node| seen.insert(*node));
+        let mut seen = BTreeSet::new();
+        let nodes = orphans.iter().map(|(node, _)| *node).filter(|node| seen.insert(*node));
         StrayVolume {
             id: id.to_string(),
-            name: replica_label.map(|replica_label| replica_label.name.to_string()),
-            size_bytes: replica_label
-                .map_or(logged, |replica_label| replica_label.size_bytes.max(logged)),
-            replicas: replica_label.map(|replica_label| replica_label.replicas),
-            nodes: nodes.into_iter().map(|node| name_of(cluster, node)).collect(),
+            name: replica_label.map(|it| it.name.to_string()),
+            size_bytes: replica_label.map_or(logged, |it| it.size_bytes.max(logged)),
+            replicas: replica_label.map(|it| it.replicas),
+            nodes: nodes.map(|node| name_of(cluster, node)).collect(),
         }
     };
     collect(cluster).await.into_iter().map(shown).collect()
@@ -72,8 +68,7 @@ pub async fn adopt(cluster: &Cluster, which: &str) -> Result<String, ErrorBody> 
     errors::catch_up(cluster).await?;
     let deleted = || Refusal::Deleted(which.to_owned()).into_error(cluster);
     let volume = cluster.volume(id).ok_or_else(deleted)?;
-    cluster
-        .events
-        .record(format!("volume {}: adopted from the replicas found on disks", volume.name));
+    let event = format!("volume {}: adopted from the replicas found on disks", volume.name);
+    cluster.events.record(event);
     Ok(volume.shown_name())
 }

@@ -1,12 +1,12 @@
 //! The decisions of a recovery, in the order of its stages. This module performs no I/O.
 
 use super::{
+    data_loss::{self, LossVerdict, SurvivingReplica},
     histories::Choice,
     refusal::Refusal,
     selection::{shown_stripe, survivors},
     survey::{Blocks, Facts, StripeSurvey},
 };
-use crate::recover::data_loss::{self, LossVerdict, SurvivingReplica};
 use holdfast_api::types::RecoverVolume;
 use holdfast_cluster::peer::NodeReport;
 use holdfast_meta::{Command, ProgressChange, Rejected};

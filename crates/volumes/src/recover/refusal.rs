@@ -1,7 +1,6 @@
 //! Why a recovery is refused.
 
-use super::histories;
-use crate::recover::data_loss::BadReplicaName;
+use super::{data_loss::BadReplicaName, histories};
 use holdfast_api::types::{ErrorBody, ErrorCode};
 use holdfast_cluster::{Cluster, api::errors, peer::QueryError};
 use holdfast_meta::Rejected;

@@ -1,11 +1,11 @@
 //! What the operator reads before and after a recovery. This module performs no I/O.
 
 use super::{
+    data_loss::{self, SurvivingReplica},
     histories::Choice,
     selection::shown_stripe,
     survey::{Blocks, Engine, Facts, StripeSurvey},
 };
-use crate::recover::data_loss::{self, SurvivingReplica};
 use holdfast_api::types::{Recovery, RemainingReplica};
 use holdfast_meta::Doubt;
 use holdfast_types::advice;

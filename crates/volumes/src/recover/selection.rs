@@ -1,7 +1,9 @@
 //! Selects the stripe that a report shows, and the stripes that one request recovers.
 
-use super::survey::StripeSurvey;
-use crate::recover::data_loss::{self, SurvivingReplica};
+use super::{
+    data_loss::{self, SurvivingReplica},
+    survey::StripeSurvey,
+};
 
 /// The stripe whose replicas the operator chooses from. One without a usable replica precedes other
 /// lost stripes, because their recovery would discard writes and leave the volume unusable.

@@ -1,7 +1,7 @@
 //! Brings the catalogue's snapshots in line with the replica that a volume was recovered from.
 
 use holdfast_cluster::Cluster;
-use holdfast_meta::{Command, FeatureLevel, ReplicaMember, SnapshotChange};
+use holdfast_meta::{Catalogue, Command, FeatureLevel, ReplicaMember, SnapshotChange};
 use holdfast_types::{StripeId, VolumeId};
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ pub(super) async fn check_after_recovery(
     stripe: StripeId,
     kept: &ReplicaMember,
 ) {
-    // The recovery itself requests the check if the catalogue lists snapshots.
-    let catalogue = cluster.catalogue();
-    if catalogue.snapshots_of(stripe.volume()).next().is_none()
-        && catalogue.feature_level() >= FeatureLevel::V4
+    // The replica may still hold snapshots whose deletion it missed. The check adds them back to the
+    // catalogue.
+    if let Some(request) = check_request(&cluster.catalogue(), stripe.volume())
+        && cluster.replica_snapshots(stripe, kept).await.is_ok_and(|held| !held.is_empty())
     {
-        // The replica may still hold snapshots whose deletion it missed. If so, request a check,
-        // which adds them back to the catalogue.
-        let held = cluster.replica_snapshots(stripe, kept).await;
-        if held.is_ok_and(|held| !held.is_empty()) {
-            let _ = cluster
-                .propose(Command::Snapshot(SnapshotChange::RequestCheck(stripe.volume())))
-                .await;
-        }
+        let _ = cluster.propose(request).await;
     }
+}
+
+/// The recovery itself requests the check if the catalogue lists snapshots.
+fn check_request(catalogue: &Catalogue, volume: VolumeId) -> Option<Command> {
+    let is_unrequested = catalogue.snapshots_of(volume).next().is_none();
+    (is_unrequested && catalogue.feature_level() >= FeatureLevel::V4)
+        .then_some(Command::Snapshot(SnapshotChange::RequestCheck(volume)))
 }
 
 /// Waits briefly for the check that a recovery has requested.

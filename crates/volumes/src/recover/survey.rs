@@ -1,6 +1,6 @@
 //! The facts of a recovery, and the verdict on whether a stripe needs one. This module performs no I/O.
 
-use crate::recover::data_loss::{self, LossVerdict, SurvivingReplica};
+use super::data_loss::{self, LossVerdict, SurvivingReplica};
 use holdfast_cluster::{name_in, peer::NodeReport};
 use holdfast_meta::{Catalogue, Doubt, Stripe, StripeRef, Volume};
 use holdfast_types::{Epoch, NodeId, StripeId, VolumeId};
@@ -108,13 +108,8 @@ pub(super) fn assess(
             _ => assess_loss(stripe, &copies),
         };
         let was_served = catalogue.bounds(stripe).commit.0 > Epoch::ZERO;
-        surveys.push(StripeSurvey {
-            record: stripe.get().clone(),
-            epoch: stripe.volume.epoch,
-            verdict,
-            copies,
-            was_served,
-        });
+        let (record, epoch) = (stripe.get().clone(), stripe.volume.epoch);
+        surveys.push(StripeSurvey { record, epoch, verdict, copies, was_served });
     }
     surveys
 }
@@ -159,14 +154,13 @@ fn assess_loss(stripe: StripeRef<'_>, copies: &[SurvivingReplica]) -> LossVerdic
     // The volume stays unconfirmed if all replicas are reachable but too few confirm the
     // catalogue's replica set.
     let listed = || copies.iter().filter(|copy| copy.listed);
-    match listed().all(|copy| copy.found.is_ok()) {
-        true if !listed().all(|copy| unconfirmed.reported.contains(&copy.at.replica)) => {
-            LossVerdict::Lost(
-                "the volume was used after the restored copy of the catalogue was made, and its \
-             replicas do not record which replicas it had then, so newer writes may exist elsewhere"
-                    .to_owned(),
-            )
-        }
-        _ => data_loss::assess(copies),
+    if listed().all(|copy| copy.found.is_ok())
+        && !listed().all(|copy| unconfirmed.reported.contains(&copy.at.replica))
+    {
+        let reason = "the volume was used after the restored copy of the catalogue was made, and its \
+                      replicas do not record which replicas it had then, so newer writes may exist \
+                      elsewhere";
+        return LossVerdict::Lost(reason.to_owned());
     }
+    data_loss::assess(copies)
 }

@@ -82,7 +82,9 @@ fn describe_change(catalogue: &Catalogue, command: &Command) -> String {
         Command::Snapshot(SnapshotChange::RestartClone { member, .. }) => {
             format!("cloning it again on {}", node(member.node))
         }
-        Command::MoveEngine { to, .. } => format!("requested a move of its engine to {}", node(*to)),
+        Command::MoveEngine { to, .. } => {
+            format!("requested a move of its engine to {}", node(*to))
+        }
         Command::HandOver { to, .. } => format!("{} takes over its engine", node(*to)),
         Command::MaintenanceAttach { node: Some(at), .. } => {
             format!("attached to {} for maintenance of its replicas", node(*at))

@@ -12,11 +12,11 @@ use holdfast_cluster::{
     runner::{self, Controller, Next, Schedule},
 };
 use holdfast_engine::scrub::{
-    self, HOLD_MS, ReplicaPosition, SnapshotSlots, Walk, WalkRequest, WalkResult, WalkStep,
+    HOLD_MS, ReplicaPosition, SnapshotSlots, Walk, WalkRequest, WalkResponse, WalkResult, WalkStep,
 };
-use holdfast_meta::StripeRef;
+use holdfast_meta::{ReplicaMember, StripeRef};
 use holdfast_replica::SlotDigest;
-use holdfast_types::{DiskId, Lsn, NodeId, ReplicaId, StripeId};
+use holdfast_types::{Lsn, StripeId};
 use std::{
     ops::Range,
     time::{Duration, Instant},
@@ -34,24 +34,21 @@ const READ_MAX: Duration = Duration::from_secs(300);
 pub(crate) struct ComparedReplica {
     cluster: Cluster,
     stripe: StripeId,
-    pub(crate) replica: ReplicaId,
-    pub(crate) node: NodeId,
-    disk: DiskId,
+    pub(crate) at: ReplicaMember,
     pub(crate) voter: bool,
-    ready: bool,
 }
 
 impl ComparedReplica {
     async fn ask(&self, query: PeerQuery, within: Duration) -> Result<PeerResponse, QueryError> {
-        let asked = self.cluster.query(self.node, query, within);
-        unless_hung(&self.cluster, self.node, self.disk, asked).await
+        let asked = self.cluster.query(self.at.node, query, within);
+        unless_hung(&self.cluster, self.at.node, self.at.disk, asked).await
     }
 
-    async fn query(&self, question: WalkRequest) -> scrub::WalkResponse {
-        if !self.ready {
-            return scrub::WalkResponse::Failed("it is not created yet".to_owned());
+    async fn query(&self, question: WalkRequest) -> WalkResponse {
+        if !self.at.ready {
+            return WalkResponse::Failed("it is not created yet".to_owned());
         }
-        let (stripe, replica) = (self.stripe, self.replica);
+        let (stripe, replica) = (self.stripe, self.at.replica);
         let (ask, within) = match question {
             WalkRequest::Hold => {
                 (PeerQuery::Hold { stripe, replica, elapsed_ms: HOLD_MS }, QUERY_TIMEOUT)
@@ -59,11 +56,8 @@ impl ComparedReplica {
             WalkRequest::Digest { at, from, count } => {
                 (PeerQuery::Digest { stripe, replica, at, from, count }, READ_MAX)
             }
-            WalkRequest::SnapshotDigest {
-                of: SnapshotSlots { id: snapshot, above },
-                from,
-                count,
-            } => {
+            WalkRequest::SnapshotDigest { of, from, count } => {
+                let SnapshotSlots { id: snapshot, above } = of;
                 let query = SnapshotQuery::Digest { replica, snapshot, above, from, count };
                 (PeerQuery::Snapshot { stripe, query }, READ_MAX)
             }
@@ -73,25 +67,23 @@ impl ComparedReplica {
         let timed_out = QueryError::TimedOut { within_ms: within.as_millis() };
         match answer.unwrap_or(Err(timed_out)) {
             Ok(PeerResponse::Held(ReplicaReport { blocks, last, commit, fetched, .. })) => {
-                scrub::WalkResponse::Held(ReplicaPosition { blocks, last, commit, fetched })
+                WalkResponse::Held(ReplicaPosition { blocks, last, commit, fetched })
             }
             Ok(
                 PeerResponse::Digest(sums) | PeerResponse::Snapshot(SnapshotResponse::Digest(sums)),
-            ) => scrub::WalkResponse::Digest(sums.iter().map(digest).collect()),
+            ) => WalkResponse::Digest(sums.iter().map(digest).collect()),
             Ok(
                 PeerResponse::Corrupt(block)
                 | PeerResponse::Snapshot(SnapshotResponse::Corrupt(block)),
-            ) => scrub::WalkResponse::Corrupt(block),
-            Ok(PeerResponse::Snapshot(SnapshotResponse::NoSnapshot)) => {
-                scrub::WalkResponse::NoSnapshot
-            }
-            Ok(_) => scrub::WalkResponse::Failed("its node sent an unexpected response".to_owned()),
-            Err(why) => scrub::WalkResponse::Failed(why.to_string()),
+            ) => WalkResponse::Corrupt(block),
+            Ok(PeerResponse::Snapshot(SnapshotResponse::NoSnapshot)) => WalkResponse::NoSnapshot,
+            Ok(_) => WalkResponse::Failed("its node sent an unexpected response".to_owned()),
+            Err(why) => WalkResponse::Failed(why.to_string()),
         }
     }
 
     async fn release(self) {
-        let (stripe, replica) = (self.stripe, self.replica);
+        let (stripe, replica) = (self.stripe, self.at.replica);
         // If the node is unreachable, the hold expires on its own.
         let _ = self.ask(PeerQuery::Release { stripe, replica }, QUERY_TIMEOUT).await;
     }
@@ -133,22 +125,14 @@ pub(crate) async fn compare_part(
     let mut walked = drive(cluster, stripe, &copies, walk).await;
     for (copy, error) in copies.iter().zip(&mut walked.errors) {
         if let Some(why) = error {
-            *why = format!("the replica on {} cannot be read: {why}", name_of(cluster, copy.node));
+            *why =
+                format!("the replica on {} cannot be read: {why}", name_of(cluster, copy.at.node));
         }
     }
     walked
 }
 
-pub(crate) async fn compare(
-    cluster: &Cluster,
-    stripe: StripeRef<'_>,
-    copies: &[ComparedReplica],
-    slots: Range<u64>,
-) -> WalkResult {
-    drive(cluster, stripe, copies, Walk::new(copies.len(), slots)).await
-}
-
-async fn drive(
+pub(crate) async fn drive(
     cluster: &Cluster,
     stripe: StripeRef<'_>,
     copies: &[ComparedReplica],
@@ -209,15 +193,8 @@ impl Controller for Walker<'_> {
 }
 
 pub(crate) fn copies(cluster: &Cluster, stripe: StripeRef<'_>) -> Vec<ComparedReplica> {
-    let copy = |copy: &holdfast_meta::ReplicaMember, voter| ComparedReplica {
-        cluster: cluster.clone(),
-        stripe: stripe.id,
-        replica: copy.replica,
-        node: copy.node,
-        disk: copy.disk,
-        voter,
-        ready: copy.ready,
-    };
+    let copy =
+        |&at, voter| ComparedReplica { cluster: cluster.clone(), stripe: stripe.id, at, voter };
     let voters = stripe.set.members.iter().map(|member| copy(member, true));
     let learners = stripe.set.learners.iter().map(|member| copy(member, false));
     voters.chain(learners).collect()

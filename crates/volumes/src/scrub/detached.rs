@@ -17,8 +17,8 @@ pub fn scrubbing_node(catalogue: &Catalogue, stripe: StripeRef<'_>) -> Option<No
     catalogue.engine_node(stripe.volume).or_else(first)
 }
 
-/// The detached volumes that this node scrubs.
-pub(super) fn volumes(catalogue: &Catalogue, me: NodeId) -> impl Iterator<Item = StripeId> {
+/// The detached stripes that this node scrubs.
+pub(super) fn stripes(catalogue: &Catalogue, me: NodeId) -> impl Iterator<Item = StripeId> {
     let mine = move |stripe: &StripeRef<'_>| {
         stripe.volume.phase == LifecyclePhase::Active
             && catalogue.engine_node(stripe.volume).is_none()
@@ -53,15 +53,12 @@ fn plan_engine(
     me: NodeId,
 ) -> Result<Option<Command>, Interruption> {
     let volume = catalogue.volume(stripe.volume()).ok_or(Interruption::Deleted)?;
+    let (id, epoch) = (volume.id, volume.epoch);
     match catalogue.engine_node(volume) {
         // The engine's node now scrubs the volume, and will find the bad blocks.
         Some(node) if node != me => Err(Interruption::Moved),
         Some(_) => Ok(None),
         // The repair controller ends the maintenance attach when no work remains.
-        None => Ok(Some(Command::MaintenanceAttach {
-            volume: volume.id,
-            epoch: volume.epoch,
-            node: Some(me),
-        })),
+        None => Ok(Some(Command::MaintenanceAttach { volume: id, epoch, node: Some(me) })),
     }
 }

@@ -1,13 +1,13 @@
 //! `holdfast replica verify`: compares a volume's replicas and reports the differences.
 
-use super::compare::{ComparedReplica, compare, copies};
+use super::compare::{ComparedReplica, copies, drive};
 use holdfast_api::types::{
     Difference, ErrorBody, ErrorCode, Verdict, VerifiedReplica, VerifyReport,
 };
 use holdfast_cluster::{Cluster, api::errors, name_of};
-use holdfast_engine::scrub::WalkResult;
+use holdfast_engine::scrub::{Walk, WalkResult};
 use holdfast_meta::StripeRef;
-use holdfast_types::{Lsn, advice};
+use holdfast_types::advice;
 
 /// Compares the replicas of the volume of that name.
 pub async fn verify(cluster: &Cluster, name: &str) -> Result<VerifyReport, ErrorBody> {
@@ -15,11 +15,8 @@ pub async fn verify(cluster: &Cluster, name: &str) -> Result<VerifyReport, Error
     if let Some(missing) = volume.missing_stripes().next() {
         let message =
             format!("no replica of stripe {} of {name} has been found", missing.place().index);
-        return Err(ErrorBody::new(
-            ErrorCode::Unavailable,
-            message,
-            format!("see `{explain}`", explain = advice::explain(&name)),
-        ));
+        let remedy = format!("see `{}`", advice::explain(&name));
+        return Err(ErrorBody::new(ErrorCode::Unavailable, message, remedy));
     }
     let mut whole = verify_stripe(cluster, volume.lowest_stripe()).await?;
     for stripe in volume.stripes().skip(1) {
@@ -43,30 +40,23 @@ async fn verify_stripe(
     stripe: StripeRef<'_>,
 ) -> Result<VerifyReport, ErrorBody> {
     let copies = copies(cluster, stripe);
-    let walked = compare(cluster, stripe, &copies, 0..u64::MAX).await;
-    let Some(at) = walked.at else {
-        let causes: Vec<String> = walked.errors.into_iter().flatten().collect();
-        return Err(ErrorBody::new(
-            ErrorCode::Unavailable,
-            format!(
-                "no replica of {} can be queried: {}",
-                stripe.volume.described_name(),
-                causes.join("; ")
-            ),
-            "see `holdfast status` for its nodes",
-        ));
-    };
-    Ok(report(cluster, stripe, &copies, at, walked))
+    let walked = drive(cluster, stripe, &copies, Walk::new(copies.len(), 0..u64::MAX)).await;
+    report(cluster, stripe, &copies, walked)
 }
 
 fn report(
     cluster: &Cluster,
     stripe: StripeRef<'_>,
     copies: &[ComparedReplica],
-    at: Lsn,
-    walked: WalkResult,
-) -> VerifyReport {
-    let WalkResult { slots, found, errors, .. } = walked;
+    WalkResult { at, slots, found, errors, .. }: WalkResult,
+) -> Result<VerifyReport, ErrorBody> {
+    let Some(at) = at else {
+        let causes = Vec::from_iter(errors.into_iter().flatten()).join("; ");
+        let name = stripe.volume.described_name();
+        let message = format!("no replica of {name} can be queried: {causes}");
+        let remedy = "see `holdfast status` for its nodes";
+        return Err(ErrorBody::new(ErrorCode::Unavailable, message, remedy));
+    };
     let verdict = if found.differences > 0 {
         Verdict::Different
     } else if errors.iter().any(Option::is_some) {
@@ -74,36 +64,23 @@ fn report(
     } else {
         Verdict::Identical
     };
-    let name = |copy: &ComparedReplica| name_of(cluster, copy.node);
-    VerifyReport {
+    let replicas = copies.iter().zip(&found.present).zip(errors).map(|((copy, &blocks), error)| {
+        let (id, node) = (copy.at.replica.to_string(), name_of(cluster, copy.at.node));
+        VerifiedReplica { id, node, voter: copy.voter, blocks, error }
+    });
+    let differences = found.listed.into_iter().map(|it| {
+        let copy = copies[it.replica].at;
+        let (replica, node) = (copy.replica.to_string(), name_of(cluster, copy.node));
+        Difference { replica, node, slot: it.slot.get(), block: it.block, what: it.what }
+    });
+    Ok(VerifyReport {
         volume: stripe.volume.name.to_string(),
         verdict,
         lsn: at.get(),
         slots_compared: slots,
         blocks_compared: found.blocks,
-        replicas: copies
-            .iter()
-            .zip(&found.present)
-            .zip(errors)
-            .map(|((copy, blocks), error)| VerifiedReplica {
-                id: copy.replica.to_string(),
-                node: name(copy),
-                voter: copy.voter,
-                blocks: *blocks,
-                error,
-            })
-            .collect(),
+        replicas: replicas.collect(),
         differences_found: found.differences,
-        differences: found
-            .listed
-            .into_iter()
-            .map(|found| Difference {
-                replica: copies[found.replica].replica.to_string(),
-                node: name(&copies[found.replica]),
-                slot: found.slot.get(),
-                block: found.block,
-                what: found.what,
-            })
-            .collect(),
-    }
+        differences: differences.collect(),
+    })
 }

@@ -50,7 +50,8 @@ pub async fn delete(
             let command = Command::DeleteVolume { volume: volume.id };
             preconditions::propose(cluster, &volume, expect, command).await?;
             if cluster.volume(volume.id).is_some_and(|it| it.keeps_only_snapshots()) {
-                let event = format!("volume {name}: deleted; its snapshots stay, and keep using space");
+                let event =
+                    format!("volume {name}: deleted; its snapshots stay, and keep using space");
                 cluster.events.record(event);
             }
         }

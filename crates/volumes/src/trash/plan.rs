@@ -1,6 +1,8 @@
 //! Decides what a request to delete, undelete or purge a volume does. This module performs no I/O.
 
-use holdfast_api::types::{ErrorBody, ErrorCode, PurgeVolume, Reason, TRASH_S_DEFAULT, TrashVolume};
+use holdfast_api::types::{
+    ErrorBody, ErrorCode, PurgeVolume, Reason, TRASH_S_DEFAULT, TrashVolume,
+};
 use holdfast_cluster::api::errors;
 use holdfast_local::clock::format_time;
 use holdfast_meta::{Catalogue, LifecyclePhase, Volume, VolumeName};
@@ -97,7 +99,8 @@ pub(super) fn purge<'a>(
 /// The one volume in the trash that has this id or name.
 fn find<'a>(catalogue: &'a Catalogue, text: &str) -> Result<&'a Volume, ErrorBody> {
     let name: VolumeName = errors::parse(text)?;
-    if let Some(volume) = text.parse().ok().and_then(|id| catalogue.trash().find(|it| it.id == id)) {
+    if let Some(volume) = text.parse().ok().and_then(|id| catalogue.trash().find(|it| it.id == id))
+    {
         return Ok(volume);
     }
     let found: Vec<_> = catalogue.trash().filter(|it| it.name == name).collect();
@@ -114,8 +117,10 @@ fn find<'a>(catalogue: &'a Catalogue, text: &str) -> Result<&'a Volume, ErrorBod
         }
         1 => Ok(found[0]),
         count => {
-            let newest = Vec::from_iter(found.iter().rev().take(NAMED_MAX).map(describe)).join(", ");
-            let message = format!("the trash has {count} volumes named {text}, newest first: {newest}");
+            let newest =
+                Vec::from_iter(found.iter().rev().take(NAMED_MAX).map(describe)).join(", ");
+            let message =
+                format!("the trash has {count} volumes named {text}, newest first: {newest}");
             Err(conflict(message, "name one by its id; see `holdfast volume list --deleted`"))
         }
     }
@@ -148,7 +153,10 @@ mod tests {
             (trashed(), keep(Some(0)), Ok(Deletion::Purge)),
             (trashed(), None, Err(Reason::Deleting)),
         ] {
-            assert_eq!(deletion(&catalogue, &volume, "demo", trash).map_err(|it| it.reason), expected);
+            assert_eq!(
+                deletion(&catalogue, &volume, "demo", trash).map_err(|it| it.reason),
+                expected
+            );
         }
     }
 

@@ -5,8 +5,8 @@ use crate::repair::observe_cluster;
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_cluster::{Cluster, RoomFacts, api::errors, peer::Room, runner::Retry};
 use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, Fullness, InitialSetting, MEMBERS_MAX, PartRef, Rejected, Volume,
-    VolumeName,
+    Catalogue, Command, FeatureLevel, Fullness, InitialSetting, MEMBERS_MAX, PartRef, Rejected,
+    Volume, VolumeName,
     placement::{self, Fit, Need, PlacementRequest, Wishes},
     planner::Refusal,
 };
@@ -128,7 +128,8 @@ pub async fn require_for_clone(
     }
     let takes_snapshot = takes_snapshot && source.has_reserved_space();
     let snapshots = Vec::from_iter(takes_snapshot.then(|| source.clone()));
-    let fit = Box::pin(RoomFacts::fit(|| observe(cluster, &snapshots, need.reserves()), need)).await;
+    let fit =
+        Box::pin(RoomFacts::fit(|| observe(cluster, &snapshots, need.reserves()), need)).await;
     // A new volume may start on a disk that is unavailable.
     if !takes_snapshot && fit.as_ref().is_err_and(|it| it.nearest() == Some(Refusal::Unavailable)) {
         return Ok(Fit::default());
@@ -161,7 +162,8 @@ pub(crate) async fn opening(cluster: &Cluster, wanted: Wanted<'_>) -> Option<Ope
         return None;
     }
     let patience = |facts: &RoomFacts, measure_max| {
-        let [now, at_best] = [facts.room(), facts.at_best()].map(|it| wanted.fit(it).map(|it| it.0));
+        let [now, at_best] =
+            [facts.room(), facts.at_best()].map(|it| wanted.fit(it).map(|it| it.0));
         if now < at_best { measure_max } else { Duration::ZERO }
     };
     let settled = RoomFacts::settled(|| observe(cluster, &[], wanted.reserve), patience);
@@ -185,7 +187,8 @@ impl Wanted<'_> {
     /// The most replicas that fit, and how they do.
     fn fit(self, room: placement::Room<'_>) -> Option<(u8, Fit)> {
         let Self { request, fewest, stripes, reserve } = self;
-        let request = PlacementRequest { replicas: room.most_replicas(request, fewest)?, ..request };
+        let request =
+            PlacementRequest { replicas: room.most_replicas(request, fewest)?, ..request };
         let wishes = Wishes { reserve, ..Wishes::default() };
         Some((request.replicas, room.fit(Need::Volume { request, stripes, wishes }).ok()?))
     }
@@ -198,6 +201,12 @@ impl Wanted<'_> {
             catalogue.apply(&Command::NoteFullness { disk, fullness: Fullness::Normal }).ok()?;
         }
         let working = facts.observed.spaces.into_keys().collect();
-        (!disks.is_empty()).then_some(Opening { disks, replicas, catalogue, working, takes_any_disk })
+        (!disks.is_empty()).then_some(Opening {
+            disks,
+            replicas,
+            catalogue,
+            working,
+            takes_any_disk,
+        })
     }
 }

@@ -17,8 +17,8 @@ use holdfast_cluster::{
 use holdfast_engine::runtime::ShardGone;
 use holdfast_local::space;
 use holdfast_meta::{
-    BackupChange, BackupKind, Catalogue, Command, Concession, ProposeError,
-    ReplicaState, TrashChange, Volume,
+    BackupChange, BackupKind, Catalogue, Command, Concession, ProposeError, ReplicaState,
+    TrashChange, Volume,
 };
 use holdfast_replica::Shortage;
 use holdfast_types::{DriveId, ReplicaId, VolumeId, advice};

@@ -47,10 +47,8 @@ pub(super) fn adoption(
     let has_gap = last_gap != Incarnation::FIRST;
     let floor = Epoch::new(if has_gap { last_gap.0 } else { now_ms.saturating_mul(1000) });
     let is_requested = |(id, orphans): &(VolumeId, Vec<(NodeId, OrphanReplica)>)| {
-        let replica_labels =
-            || orphans.iter().filter_map(|(_, orphan)| orphan.label.replica_label.as_ref());
-        id.to_string() == which
-            || replica_labels().any(|replica_label| replica_label.name.as_str() == which)
+        let mut labels = orphans.iter().filter_map(|(_, it)| it.label.replica_label.as_ref());
+        id.to_string() == which || labels.any(|it| it.name.as_str() == which)
     };
     let mut found = orphans.into_iter().filter(is_requested);
     let (id, orphans) = match (found.next(), found.next()) {
