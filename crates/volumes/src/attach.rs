@@ -16,9 +16,8 @@ use holdfast_cluster::{
 use holdfast_meta::{Catalogue, Command, CommandOutcome, FeatureLevel, Volume};
 use holdfast_types::NodeId;
 use plan::{Progress, Wanted};
-use read_only::ReadOnlyOutcome;
 use refusal::Refusal;
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, ops::ControlFlow, time::Duration};
 
 /// The timeout for an attach. It allows for an old lease to expire, a recovery and one retry.
 const ATTACH_MAX: Duration = Duration::from_secs(60);
@@ -86,7 +85,7 @@ pub async fn attach(
     let volume = preconditions::volume(cluster, name, expect).await?;
     if attach.read_only {
         let node = errors::node(cluster, attach.node.as_deref())?;
-        if let ReadOnlyOutcome::Served(notice) =
+        if let ControlFlow::Break(notice) =
             read_only::attach(cluster, &volume, expect, node).await?
         {
             return Ok(notice);

@@ -2,6 +2,7 @@
 
 use crate::{
     creation::{both, check_size},
+    moves::observe::serving_engine,
     overcommit, provisioning, settings,
     trash::room,
 };
@@ -54,8 +55,8 @@ pub async fn resize(
     check_size(resize.size_bytes).map_err(|refusal| refusal.answer(cluster))?;
     let volume = preconditions::volume(cluster, name, expect).await?;
     let change = Change::Size(resize.size_bytes);
-    Box::pin(Growth { volume: volume.clone(), expect: expect.clone(), change }.run(cluster))
-        .await?;
+    let growth = Growth { volume: volume.clone(), expect: expect.clone(), change };
+    Box::pin(growth.run(cluster)).await?;
     let overcommit = overcommit::overcommit_warning(cluster, volume.id, resize.size_bytes);
     Ok(both(overcommit, Some(wait_resized(cluster, &volume, resize.size_bytes).await.to_owned())))
 }
@@ -67,10 +68,8 @@ async fn wait_resized(cluster: &Cluster, volume: &Volume, size_bytes: u64) -> &'
     };
     let mut retry = Retry::every(POLL_INTERVAL).within(RESIZE_MAX);
     while retry.next().await {
-        let report = cluster.volume_report(attached.node, volume.id).await;
-        let engine =
-            report.as_ref().ok().and_then(|report| report.engine(volume.id.first_stripe()));
-        if engine.is_some_and(|e| e.serving && e.size_bytes >= size_bytes) {
+        let engine = serving_engine(cluster, attached.node, volume.id.first_stripe()).await;
+        if engine.is_some_and(|it| it.size_bytes >= size_bytes) {
             return "NBD clients see the new size when they connect again";
         }
     }
@@ -108,9 +107,7 @@ impl Growth {
             Ok(_) => {
                 "the change takes effect when they have moved; repeat the request to confirm that"
             }
-            Err(_) => {
-                "another request is waiting for that too; repeat this one when they have moved"
-            }
+            Err(_) => "another request has precedence; repeat this one when they have moved",
         };
         Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InProgress))
     }

@@ -1,6 +1,6 @@
 //! Moves engines between nodes while clients stay connected, and starts and ends relays.
 
-mod observe;
+pub(crate) mod observe;
 mod plan;
 
 use crate::attach::read_only;
@@ -36,7 +36,7 @@ pub async fn move_engine(
     let mut retry = Retry::every(POLL_INTERVAL).within(MOVE_MAX);
     while retry.next().await {
         if plan::has_arrived(&cluster.catalogue(), volume.id, to)?
-            && observe::serves(cluster, to, &volume).await
+            && observe::serving_engine(cluster, to, volume.id.first_stripe()).await.is_some()
         {
             return Ok(());
         }

@@ -27,7 +27,6 @@ use holdfast_cluster::{
 use holdfast_meta::{Command, FeatureLevel, ProposeError, Rejected, ReplicaMember};
 use holdfast_types::{HistoryId, StripeId, VolumeId, advice};
 use refusal::Refusal;
-use report::Outcome;
 use std::{
     mem::take,
     time::{Duration, Instant},
@@ -190,8 +189,10 @@ async fn recover_stripe(
         attempts_left -= 1;
         match propose_all(cluster, commands).await {
             Ok(()) => {
-                let outcome = Outcome::of(&facts, survey, source, blocks);
-                return Ok(finish(cluster, &facts, stripe, (source.at, history), outcome).await);
+                let summary = report::summary(source, &survey.copies);
+                let is_applied =
+                    finish(cluster, &facts, stripe, (source.at, history), &summary).await;
+                return Ok(report::notice(&facts, summary, blocks, is_applied));
             }
             // The epoch or the replica set has changed, so the survey may be stale and is repeated.
             Err(ProposeError::Rejected(
@@ -202,15 +203,15 @@ async fn recover_stripe(
     }
 }
 
-/// Records a committed recovery, waits for its source to persist it, and returns the notice.
+/// Records a committed recovery, and waits for its source to persist it. Returns whether it has.
 async fn finish(
     cluster: &Cluster,
     facts: &Facts,
     stripe: StripeId,
     (source, history): (ReplicaMember, HistoryId),
-    outcome: Outcome,
-) -> String {
-    let (name, summary) = (facts.volume.shown_name(), &outcome.summary);
+    summary: &str,
+) -> bool {
+    let name = facts.volume.shown_name();
     let event = format!("volume {name}: recovered with possible data loss; {summary}");
     cluster.events.record_for(stripe, event);
     tracing::warn!(volume = %stripe, name, replica = %source.replica, %history, "volume recovered with possible data loss; {summary}");
@@ -220,7 +221,7 @@ async fn finish(
     };
     let applied = Retry::every(POLL_INTERVAL).within(APPLY_MAX).until(has_history).await;
     snapshots::check_after_recovery(cluster, stripe, &source).await;
-    outcome.notice(applied.is_some())
+    applied.is_some()
 }
 
 async fn propose_all(cluster: &Cluster, commands: Vec<Command>) -> Result<(), ProposeError> {

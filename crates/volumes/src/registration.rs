@@ -302,8 +302,8 @@ fn tag_changes(catalogue: &Catalogue, me: NodeId, placement: &PlacementConfig) -
         (TagOwner::Disk(drive.id), tags.unwrap_or_default())
     });
     let all = drives.chain([(TagOwner::Node(me), placement.tags.clone())]);
-    let changed = all
-        .filter(|(owner, tags)| catalogue.node(me).is_some() && catalogue.tags(*owner).0 != *tags);
+    let is_registered = catalogue.node(me).is_some();
+    let changed = all.filter(|(owner, tags)| is_registered && catalogue.tags(*owner).0 != *tags);
     changed.map(|(owner, tags)| Command::DeclareTags { owner, tags }).collect()
 }
 

@@ -21,7 +21,7 @@ use holdfast_engine::scrub::{PART_SLOTS, Scrub, ScrubStep, ScrubTotals, Snapshot
 use holdfast_io::crashsafe;
 use holdfast_local::{ScrubConfig, clock::now_s};
 use holdfast_meta::{Catalogue, StripeRef};
-use holdfast_types::{BlockNo, StripeId};
+use holdfast_types::StripeId;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -159,8 +159,8 @@ fn parse(text: &str) -> BTreeMap<StripeId, ScrubRecord> {
         let mut words = line.split(' ');
         let stripe = words.next()?.parse().ok()?;
         let numbers: Vec<u64> = words.map_while(|word| word.parse().ok()).collect();
-        let [at_s, blocks, mended, different] = *numbers.as_slice() else { return None };
-        Some((stripe, ScrubRecord { at_s, blocks, repaired: mended, different, percent: None }))
+        let [at_s, blocks, repaired, different] = *numbers.as_slice() else { return None };
+        Some((stripe, ScrubRecord { at_s, blocks, repaired, different, percent: None }))
     };
     lines.filter_map(known).collect()
 }
@@ -330,9 +330,11 @@ async fn step(
             }
         }
         ScrubStep::Repair(bad) => {
-            if !repair_blocks(cluster, stripe, bad).await {
-                return Err(Interruption::NoEngine);
-            }
+            let is_accepted = match stripe.volume.attached {
+                None => detached::repair_blocks(cluster, id, bad).await,
+                Some(_) => matches!(cluster.shard.repair(id, bad).await, Ok(true)),
+            };
+            is_accepted.then_some(()).ok_or(Interruption::NoEngine)?;
         }
         ScrubStep::Pause(ms) => return Ok(Some(Duration::from_millis(ms))),
         ScrubStep::Later(why) => return Err(Interruption::Incomplete(why)),
@@ -359,14 +361,6 @@ async fn compare_step(
         );
     }
     scrub.compared(&walked, began.elapsed().as_millis() as u64);
-}
-
-/// Asks an engine to rewrite `bad`, and returns whether it accepted the request.
-async fn repair_blocks(cluster: &Cluster, stripe: StripeRef<'_>, bad: Vec<BlockNo>) -> bool {
-    match stripe.volume.attached {
-        None => detached::repair_blocks(cluster, stripe.id, bad).await,
-        Some(_) => matches!(cluster.shard.repair(stripe.id, bad).await, Ok(true)),
-    }
 }
 
 #[cfg(test)]

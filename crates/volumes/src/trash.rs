@@ -13,7 +13,7 @@ pub mod space;
 pub(crate) use gate::unrestored_on;
 
 use holdfast_cluster::{Cluster, peer::Room};
-use holdfast_meta::{Command, ProposeError, TrashChange, Volume, repair_controller::trash::Demand};
+use holdfast_meta::{Catalogue, Command, ProposeError, TrashChange, Volume, repair_controller::trash::Demand};
 use holdfast_types::{DiskId, StripeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -80,18 +80,25 @@ pub(crate) struct RoomForRebuilds(BTreeMap<StripeId, (DiskId, Instant)>);
 impl RoomForRebuilds {
     /// Asks each disk to make room for one of the `demands`.
     pub(crate) async fn request(&mut self, cluster: &Cluster, demands: Vec<Demand>) {
-        self.0.retain(|_, (_, at)| at.elapsed() < OTHER_DISK_AFTER);
-        let mut asked = BTreeSet::new();
-        for Demand { stripe, disk, bytes } in demands {
-            if self.0.get(&stripe).is_some_and(|(earlier, _)| earlier.drive() != disk.drive()) {
-                continue;
-            }
-            self.0.insert(stripe, (disk, Instant::now()));
-            if let Some(volume) = cluster.volume(stripe.volume()).filter(|_| asked.insert(disk)) {
+        for Demand { stripe, disk, bytes } in self.choose(&cluster.catalogue(), demands) {
+            if let Some(volume) = cluster.volume(stripe.volume()) {
                 // Zero bytes stand for a volume that does not exist yet.
                 cluster.request_room(disk, Room::Replica(bytes.max(1)), &volume.name).await;
             }
         }
+    }
+
+    fn choose(&mut self, catalogue: &Catalogue, mut demands: Vec<Demand>) -> Vec<Demand> {
+        self.0.retain(|_, (_, at)| at.elapsed() < OTHER_DISK_AFTER);
+        let mut asked = BTreeSet::new();
+        demands.retain(|&Demand { stripe, disk, .. }| {
+            if self.0.get(&stripe).is_some_and(|(earlier, _)| earlier.drive() != disk.drive()) {
+                return false;
+            }
+            self.0.insert(stripe, (disk, Instant::now()));
+            catalogue.volume(stripe.volume()).is_some() && asked.insert(disk)
+        });
+        demands
     }
 }
 

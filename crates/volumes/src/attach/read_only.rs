@@ -17,26 +17,19 @@ use holdfast_cluster::{
 };
 use holdfast_meta::Volume;
 use holdfast_types::{NodeId, advice};
-use std::time::Duration;
+use std::{ops::ControlFlow, time::Duration};
 
 /// Grace period for clients that have just disconnected, which their node may not have noticed yet.
 const DISCONNECT_MAX: Duration = Duration::from_secs(1);
 
-/// How [`attach`] ended.
-pub(crate) enum ReadOnlyOutcome {
-    /// The node serves the volume read-only. The notice is for the caller.
-    Served(Option<String>),
-    /// The volume is detached, or the node holds it and it has no clients. An ordinary attach is harmless.
-    Unused,
-}
-
-/// Makes `node` a reader, unless it holds the attachment itself.
+/// Makes `node` a reader, and ends the request with a notice for the caller. It continues instead if an
+/// ordinary attach is harmless: the volume is detached, or the node holds it and it has no clients.
 pub(crate) async fn attach(
     cluster: &Cluster,
     volume: &Volume,
     expect: &Expect,
     node: NodeId,
-) -> Result<ReadOnlyOutcome, ErrorBody> {
+) -> Result<ControlFlow<Option<String>>, ErrorBody> {
     let plan = plan::read_only(&cluster.catalogue(), volume, node);
     if plan != Ok(ReadOnly::Held) {
         preconditions::compare(cluster, volume, expect)?;
@@ -44,10 +37,10 @@ pub(crate) async fn attach(
     let (holder, command) = match plan? {
         ReadOnly::Held => {
             served(cluster, volume, node, true).await?;
-            return Ok(ReadOnlyOutcome::Served(None));
+            return Ok(ControlFlow::Break(None));
         }
         ReadOnly::Replace { idle } => {
-            return require_idle(cluster, volume, idle).await.map(|()| ReadOnlyOutcome::Unused);
+            return require_idle(cluster, volume, idle).await.map(ControlFlow::Continue);
         }
         ReadOnly::Join { holder, idle, command } => {
             require_idle(cluster, volume, idle).await?;
@@ -68,7 +61,7 @@ pub(crate) async fn attach(
     let (name, holder, node) = (&volume.name, name_of(cluster, holder), name_of(cluster, node));
     let detach_from =
         advice::detach_from(&name, &node, &volume.shown_id(), &volume.current_attachment());
-    Ok(ReadOnlyOutcome::Served(Some(format!(
+    Ok(ControlFlow::Break(Some(format!(
         "volume {name} stays attached to {holder}, and {node} serves it read-only{at}; \
          `{detach_from}` ends that without disconnecting the other clients"
     ))))

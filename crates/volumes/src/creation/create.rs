@@ -38,11 +38,8 @@ pub async fn create_from(
         let result = Box::pin(try_create(cluster, security, request)).await;
         let may_retry = result.as_ref().is_err_and(|it| it.reason == Reason::NoPlace)
             && began.elapsed() < REPLAN_MAX;
-        if !may_retry || errors::catch_up(cluster).await.is_err() {
-            return result;
-        }
-        let now = cluster.catalogue();
-        if now.drives().all(|it| now.provisioned_bytes(it.id) <= before.provisioned_bytes(it.id)) {
+        let is_current = may_retry && errors::catch_up(cluster).await.is_ok();
+        if !is_current || !plan::was_space_taken(&before, &cluster.catalogue()) {
             return result;
         }
     }
@@ -181,8 +178,8 @@ pub async fn complete(
     held: &Volume,
     lacking: SettingsPatch,
 ) -> Result<Option<String>, ErrorBody> {
-    check_completion(held, &lacking, cluster.meta.feature_level())
-        .map_err(|it| it.answer(cluster))?;
+    let level = cluster.meta.feature_level();
+    check_completion(held, &lacking, level).map_err(|it| it.answer(cluster))?;
     settings::apply(cluster, held, &Expect::default(), lacking).await?;
     wait_ready(cluster, held.id).await
 }

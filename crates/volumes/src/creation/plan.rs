@@ -108,6 +108,11 @@ pub(super) fn plan(
     Ok(new)
 }
 
+/// Whether other volumes have got space since `before`, which a refused plan may have counted on.
+pub(super) fn was_space_taken(before: &Catalogue, now: &Catalogue) -> bool {
+    now.drives().any(|it| now.provisioned_bytes(it.id) > before.provisioned_bytes(it.id))
+}
+
 /// What each stripe needs if it has this many `replicas`.
 pub(super) fn stripe<'a>(
     request: &Request,

@@ -2,11 +2,13 @@
 
 use super::plan::{Delay, Need, Refusal};
 use holdfast_cluster::{
-    Cluster, REPORT_MAX, Scope, name_of, peer::Topic, restricted_processes::DOWN_AFTER_MS,
+    Cluster, REPORT_MAX, Scope, name_of,
+    peer::{EngineReport, Topic},
+    restricted_processes::DOWN_AFTER_MS,
     runner::Retry,
 };
 use holdfast_meta::Volume;
-use holdfast_types::NodeId;
+use holdfast_types::{NodeId, StripeId};
 use std::{collections::BTreeSet, time::Duration};
 
 /// How long a change waits for a node, which may be restarting.
@@ -55,10 +57,14 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Whether the engine on `node` serves clients.
-pub(super) async fn serves(cluster: &Cluster, node: NodeId, volume: &Volume) -> bool {
-    let report = cluster.volume_report(node, volume.id).await;
-    report.is_ok_and(|it| it.engine(volume.id.first_stripe()).is_some_and(|it| it.serving))
+/// The report of a stripe's engine on `node`, if that serves clients.
+pub(crate) async fn serving_engine(
+    cluster: &Cluster,
+    node: NodeId,
+    stripe: StripeId,
+) -> Option<EngineReport> {
+    let report = cluster.volume_report(node, stripe.volume()).await.ok()?;
+    report.engines.into_iter().find(|it| it.stripe == stripe).filter(|it| it.serving)
 }
 
 /// Whether the node that a volume is attached to serves all its stripes.

@@ -34,13 +34,13 @@ impl Reconciler {
         for DiskStatus { disk, label, replicas, .. } in
             status.disks.iter().filter(|it| it.failure.is_none())
         {
-            let (mut reports, mut states) = (Vec::new(), Vec::new());
+            let (disk, mut reports, mut states) = (*disk, Vec::new(), Vec::new());
             for held in replicas {
-                match self.plan_label(catalogue, *disk, held, incarnation) {
-                    Some(Step::Discard) => self.discard(Candidate::of(*disk, held)),
+                match self.plan_label(catalogue, disk, held, incarnation) {
+                    Some(Step::Discard) => self.discard(Candidate::of(disk, held)),
                     Some(Step::Write(bytes)) => {
                         let (shard, copy) = (&self.cluster.shard, (held.stripe, held.replica));
-                        if let Err(error) = shard.set_replica_label(*disk, copy, bytes.into()).await
+                        if let Err(error) = shard.set_replica_label(disk, copy, bytes.into()).await
                         {
                             tracing::debug!(volume = %held.stripe, %error, "cannot write the replica's label yet");
                         }
@@ -51,7 +51,7 @@ impl Reconciler {
                         // engine must also know whether to check the snapshots.
                         if !self.restore_lineage(catalogue, &report).await
                             || !self
-                                .search_for_snapshots(catalogue, stripe, *disk, held.replica)
+                                .search_for_snapshots(catalogue, stripe, disk, held.replica)
                                 .await
                         {
                             return false;
@@ -63,7 +63,7 @@ impl Reconciler {
                 }
             }
             if !reports.is_empty() {
-                let disk = disk_spec(&self.cluster, &self.disks, *disk, label);
+                let disk = disk_spec(&self.cluster, &self.disks, disk, label);
                 if !self.propose(Command::ReportReplicas { disk, replicas: reports }).await {
                     return false;
                 }

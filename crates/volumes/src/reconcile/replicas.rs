@@ -83,7 +83,12 @@ impl Reconciler {
                 self.create_clone(disk, new, origin, read_only);
             }
             ReplicaAction::Delete => {
-                let delete = delete(self.cluster.clone(), candidate, name.to_string());
+                let (cluster, own_name) = (self.cluster.clone(), name.clone());
+                let delete = async move {
+                    gate::delete(&cluster, candidate, |_| true).await?;
+                    tracing::info!(volume = %id, name = %own_name, %replica, %disk, "replica deleted");
+                    Ok(())
+                };
                 let Some(result) = self.run_on_disk(candidate, delete).await else { return true };
                 match result {
                     Ok(()) => return self.propose(Command::ReplicaGone { stripe: id, replica }).await,
@@ -195,13 +200,6 @@ impl Reconciler {
             }
         }
     }
-}
-
-async fn delete(cluster: Cluster, candidate: Candidate, name: String) -> Result<(), Refusal> {
-    gate::delete(&cluster, candidate, |_| true).await?;
-    let Candidate { disk, stripe, replica } = candidate;
-    tracing::info!(volume = %stripe, %name, %replica, %disk, "replica deleted");
-    Ok(())
 }
 
 /// Unlists a replica that is newer than the deletion of its volume, so that `volume adopt` offers it.

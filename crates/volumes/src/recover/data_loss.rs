@@ -30,15 +30,15 @@ impl SurvivingReplica {
     /// Compares the replica with the bounds of a catalogue that was read before its state.
     pub(crate) fn find_doubt(&self, catalogue: &Catalogue, stripe: StripeRef<'_>) -> Option<Doubt> {
         let found = self.found.as_ref().ok().filter(|it| it.history == stripe.history);
+        let is_rolled_back = |lsn| catalogue.bounds(stripe).is_rolled_back(self.at.replica, lsn);
         match (stripe.doubts.get(&self.at.replica), found) {
             (Some(doubt), _) => Some(*doubt),
             (None, Some(it)) if catalogue.was_overwritten(stripe, it.last.epoch, it.commit) => {
                 Some(Doubt::Diverged)
             }
-            (None, Some(it)) if !it.damaged => catalogue
-                .bounds(stripe)
-                .is_rolled_back(self.at.replica, it.last.lsn)
-                .then_some(Doubt::RolledBack),
+            (None, Some(it)) if !it.damaged && is_rolled_back(it.last.lsn) => {
+                Some(Doubt::RolledBack)
+            }
             (None, _) => None,
         }
     }

@@ -62,9 +62,7 @@ pub async fn adopt(cluster: &Cluster, which: &str) -> Result<String, ErrorBody> 
     let orphans = collect(cluster).await;
     let plan = plan::adoption(&cluster.catalogue(), orphans, which, (cluster.last_gap(), now_ms()));
     let (id, commands) = plan.map_err(|it| it.into_error(cluster))?;
-    for command in commands {
-        cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
-    }
+    super::propose_all(cluster, commands).await.map_err(|error| errors::refused(cluster, error))?;
     errors::catch_up(cluster).await?;
     let deleted = || Refusal::Deleted(which.to_owned()).into_error(cluster);
     let volume = cluster.volume(id).ok_or_else(deleted)?;

@@ -61,61 +61,31 @@ pub(super) fn choices(name: &str, stripes: &[StripeSurvey]) -> Recovery {
     }
 }
 
-/// The result of one stripe's recovery.
-pub(super) struct Outcome {
-    /// Says where the stripe continues.
-    pub(super) summary: String,
-    has_snapshots: bool,
-    blocks: Blocks,
-    /// The node of the engine, if it does not answer.
-    silent_node: Option<String>,
-}
-
-impl Outcome {
-    pub(super) fn of(
-        facts: &Facts,
-        stripe: &StripeSurvey,
-        source: &SurvivingReplica,
-        blocks: Blocks,
-    ) -> Self {
-        Self {
-            summary: describe(source, &stripe.copies),
-            has_snapshots: facts.catalogue.snapshots_of(facts.volume.id).next().is_some(),
-            blocks,
-            silent_node: match facts.engine {
-                Engine::Silent(node) => Some(facts.name_of(node)),
-                _ => None,
-            },
+/// Adds the caveats of one stripe's recovery to its `summary`. `is_applied` says whether the source
+/// has persisted the new history.
+pub(super) fn notice(facts: &Facts, summary: String, blocks: Blocks, is_applied: bool) -> String {
+    let mut notice = summary;
+    if facts.catalogue.snapshots_of(facts.volume.id).next().is_some() {
+        notice +=
+            "; snapshots that this replica does not have are lost too (see `holdfast events`)";
+    }
+    match blocks {
+        Blocks::Intact => {}
+        Blocks::Unchecked => {
+            notice += "; not all of its blocks could be checked, so run `holdfast replica verify`";
+        }
+        Blocks::Corrupt(block) => {
+            notice += &format!("; its block {block} fails its checksum, and later blocks may too");
         }
     }
-
-    /// `is_applied` says whether the source has persisted the new history.
-    pub(super) fn notice(self, is_applied: bool) -> String {
-        let mut notice = self.summary;
-        if self.has_snapshots {
-            notice +=
-                "; snapshots that this replica does not have are lost too (see `holdfast events`)";
-        }
-        match self.blocks {
-            Blocks::Intact => {}
-            Blocks::Unchecked => {
-                notice +=
-                    "; not all of its blocks could be checked, so run `holdfast replica verify`";
-            }
-            Blocks::Corrupt(block) => {
-                notice +=
-                    &format!("; its block {block} fails its checksum, and later blocks may too");
-            }
-        }
-        if !is_applied {
-            notice += "; its node has not applied the recovery yet";
-        }
-        if let Some(node) = self.silent_node {
-            notice +=
-                &format!("; {node}, where it is attached, does not answer: attach it elsewhere");
-        }
-        notice
+    if !is_applied {
+        notice += "; its node has not applied the recovery yet";
     }
+    if let Engine::Silent(node) = facts.engine {
+        let node = facts.name_of(node);
+        notice += &format!("; {node}, where it is attached, does not answer: attach it elsewhere");
+    }
+    notice
 }
 
 /// The notices that follow those of a striped volume's stripes.
@@ -126,7 +96,8 @@ pub(super) fn about_stripes(name: &str, mix: Option<String>, are_some_left: bool
     [mix, Some(check.to_owned()), are_some_left.then_some(again)].into_iter().flatten().collect()
 }
 
-fn describe(kept: &SurvivingReplica, copies: &[SurvivingReplica]) -> String {
+/// Says where a stripe continues.
+pub(super) fn summary(kept: &SurvivingReplica, copies: &[SurvivingReplica]) -> String {
     let recovered_end = kept.found.as_ref().map(|found| found.recoverable).unwrap_or_default();
     let (lsn, epoch) = (recovered_end.lsn, recovered_end.epoch);
     let mut summary = format!(

@@ -11,10 +11,8 @@ pub(super) fn announce(facts: &Facts<'_>, command: &Command) -> String {
     let what = describe(facts.catalogue, command);
     let remark = cause_of_fullness(facts, command)
         .or_else(|| sharing::extra_cost(facts.catalogue, &facts.observed, command));
-    match remark {
-        Some(remark) => format!("{what}; {remark}"),
-        None => what,
-    }
+    let Some(remark) = remark else { return what };
+    format!("{what}; {remark}")
 }
 
 /// Whether `command` deserves its event. That of a drive comes from the first part to reach a level

@@ -1,6 +1,7 @@
 //! Compares a volume's replicas online, by sending the requests of a [`Walk`] to their nodes. If a
 //! replica cannot be read to the end, the result is incomplete, never identical.
 
+use crate::moves::observe::serving_engine;
 use holdfast_cluster::{
     Cluster,
     hung::unless_hung,
@@ -202,8 +203,5 @@ pub(crate) fn copies(cluster: &Cluster, stripe: StripeRef<'_>) -> Vec<ComparedRe
 
 /// The commit LSN of the engine, if one serves.
 async fn committed(cluster: &Cluster, stripe: StripeRef<'_>) -> Option<Lsn> {
-    let report =
-        cluster.volume_report(stripe.volume.attached?.node, stripe.volume.id).await.ok()?;
-    let engine = report.engine(stripe.id)?;
-    engine.serving.then_some(engine.commit)
+    Some(serving_engine(cluster, stripe.volume.attached?.node, stripe.id).await?.commit)
 }

@@ -33,19 +33,16 @@ impl Hearing {
 }
 
 /// The nodes that were away when this one started, and have not been heard since.
-pub(super) struct Unheard(Mutex<BTreeSet<NodeId>>);
+pub(super) type Unheard = Mutex<BTreeSet<NodeId>>;
 
-impl Unheard {
-    pub(super) fn at_start(cluster: &Cluster) -> Self {
-        Self(Mutex::new(cluster.meta.silent_at_start().clone()))
-    }
+/// Asks the `unheard` nodes until all have been heard or removed.
+pub(super) struct RollCall<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) unheard: &'a Unheard,
+    pub(super) hearing: Hearing,
+}
 
-    pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
-        self.0.lock().clone()
-    }
-
-    /// Asks the remaining nodes until all have been heard or removed.
-    pub(super) fn roll_call<'a>(&'a self, cluster: &'a Cluster) -> impl Controller {
+impl Controller {
         RollCall { cluster, unheard: self, hearing: Hearing::default() }
     }
 }
@@ -62,8 +59,9 @@ impl Controller for RollCall<'_> {
     }
 
     async fn pass(&mut self) -> Next {
-        let heard = self.hearing.ask(self.cluster, Vec::from_iter(self.unheard.nodes())).await;
-        let (catalogue, mut nodes) = (self.cluster.catalogue(), self.unheard.0.lock());
+        let unheard = self.unheard.lock().iter().copied().collect();
+        let heard = self.hearing.ask(self.cluster, unheard).await;
+        let (catalogue, mut nodes) = (self.cluster.catalogue(), self.unheard.lock());
         nodes.retain(|it| !heard.contains(it) && catalogue.node(*it).is_some());
         if nodes.is_empty() { Next::Stop } else { Next::Idle }
     }

@@ -5,7 +5,7 @@ use super::{
     Grounds,
     drive::DriveTrash,
     gate::{self, Candidate, Demand, Measurement, Permit},
-    hearing::Unheard,
+    hearing::{RollCall, Unheard},
     purge,
 };
 use futures_util::future::join_all;
@@ -36,9 +36,13 @@ const ALTERNATIVES_MAX: usize = 32;
 
 /// Runs until it is dropped, or the shards have stopped.
 pub async fn run(cluster: Cluster) {
-    let (unheard, (drives, spared)) = (&Unheard::at_start(&cluster), Default::default());
+    let unheard = &Unheard::new(cluster.meta.silent_at_start().clone());
+    let (drives, spared, hearing) = Default::default();
     let watcher = Watcher { cluster: cluster.clone(), unheard, drives, spared };
-    tokio::join!(runner::run(unheard.roll_call(&cluster)), runner::run(watcher));
+    tokio::join!(
+        runner::run(RollCall { cluster: &cluster, unheard, hearing }),
+        runner::run(watcher)
+    );
 }
 
 impl Controller for Watcher<'_> {
@@ -147,7 +151,7 @@ impl Watcher<'_> {
         // The answers can take seconds, in which the operation may have ended.
         let current = self.demands(catalogue).await?;
         let Some(demand) = current.iter().find(|it| it.continues(demand)) else { return Ok(false) };
-        let verdict = gate::decide(catalogue, demand, &candidates, &states, &self.unheard.nodes());
+        let verdict = gate::decide(catalogue, demand, &candidates, &states, &self.unheard.lock());
         for volume in verdict.spared.into_iter().filter(|it| self.spared.insert(it.id)) {
             cluster.events.record(format!(
                 "volume {}: keeps its last copy in the trash, although {}; add space, or give the \
