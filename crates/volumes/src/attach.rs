@@ -21,7 +21,7 @@ use std::{collections::BTreeSet, ops::ControlFlow, time::Duration};
 
 /// The timeout for an attach. It allows for an old lease to expire, a recovery and one retry.
 const ATTACH_MAX: Duration = Duration::from_secs(60);
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const JOINING_POLL: Duration = Duration::from_millis(5);
 /// The timeout for an engine to complete its in-flight requests and stop.
 const DETACH_MAX: Duration = Duration::from_secs(20);
@@ -142,7 +142,7 @@ pub async fn release(
 }
 
 /// Waits until a volume that was just attached to `node` is served.
-pub(crate) async fn served(
+async fn served(
     cluster: &Cluster,
     volume: &Volume,
     node: NodeId,

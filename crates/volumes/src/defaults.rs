@@ -21,7 +21,7 @@ pub async fn set(cluster: &Cluster, set: SetDefaults) -> Result<VolumeDefaults, 
         errors::require_level(cluster, FeatureLevel::V9).await?;
     }
     for command in commands {
-        cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+        errors::propose(cluster, command).await?;
     }
     let shown = show(cluster);
     Ok(VolumeDefaults {

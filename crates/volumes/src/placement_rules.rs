@@ -19,10 +19,6 @@ fn tags(words: &[String]) -> Result<Tags, ErrorBody> {
     tags.map_err(|bad| ErrorBody::new(ErrorCode::Invalid, bad.to_string(), ""))
 }
 
-async fn propose(cluster: &Cluster, command: Command) -> Result<(), ErrorBody> {
-    cluster.propose(command).await.map(drop).map_err(|error| errors::refused(cluster, error))
-}
-
 fn tag_change(owner: TagOwner, change: &ChangeTags) -> Result<Command, ErrorBody> {
     Ok(Command::ChangeTags { owner, add: tags(&change.add)?, remove: tags(&change.remove)? })
 }
@@ -35,7 +31,7 @@ pub async fn tag_node(
 ) -> Result<NodeId, ErrorBody> {
     errors::catch_up(cluster).await?;
     let node = errors::node(cluster, Some(node))?;
-    propose(cluster, tag_change(TagOwner::Node(node), change)?).await?;
+    errors::propose(cluster, tag_change(TagOwner::Node(node), change)?).await?;
     Ok(node)
 }
 
@@ -46,7 +42,7 @@ pub async fn tag_disk(
 ) -> Result<DriveId, ErrorBody> {
     errors::catch_up(cluster).await?;
     let drive = errors::disk(cluster, disk)?.id;
-    propose(cluster, tag_change(TagOwner::Disk(drive), change)?).await?;
+    errors::propose(cluster, tag_change(TagOwner::Disk(drive), change)?).await?;
     Ok(drive)
 }
 
@@ -63,7 +59,7 @@ pub async fn set_limits(
         nearly_full: nearly_full.unwrap_or(held.nearly_full),
         full: full.unwrap_or(held.full),
     });
-    propose(cluster, Command::SetFillLimits { drive, limits }).await?;
+    errors::propose(cluster, Command::SetFillLimits { drive, limits }).await?;
     Ok(drive)
 }
 
@@ -76,7 +72,7 @@ pub async fn rebalance(cluster: &Cluster, wanted: RebalanceCluster) -> Result<Mo
     let observed = observe_cluster(cluster, &catalogue).await;
     let moves = preview::rebalance(&catalogue, &observed, cluster.rules, volume);
     if !wanted.preview && !moves.is_empty() {
-        propose(cluster, Command::Rebalance { volume, wanted: true }).await?;
+        errors::propose(cluster, Command::Rebalance { volume, wanted: true }).await?;
     }
     Ok(to_api(cluster, &catalogue, &moves))
 }
@@ -100,7 +96,7 @@ pub async fn drain_disk(
     errors::catch_up(cluster).await?;
     let drive = errors::disk(cluster, disk)?.id;
     if cluster.catalogue().drive(drive).is_some_and(|it| it.draining) != draining {
-        propose(cluster, Command::DrainDisk { drive, draining }).await?;
+        errors::propose(cluster, Command::DrainDisk { drive, draining }).await?;
     }
     Ok(drive)
 }

@@ -52,7 +52,7 @@ pub(crate) async fn reclaim(
         return Ok(None);
     };
     let command = Command::Provisioning(ProvisioningChange::Reserve(volume.id, false));
-    cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+    errors::propose(cluster, command).await?;
     Ok(Some(format!("its space is no longer reserved, because {cause}")))
 }
 

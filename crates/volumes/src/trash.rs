@@ -13,7 +13,9 @@ pub mod space;
 pub(crate) use gate::unrestored_on;
 
 use holdfast_cluster::{Cluster, peer::Room};
-use holdfast_meta::{Catalogue, Command, ProposeError, TrashChange, Volume, repair_controller::trash::Demand};
+use holdfast_meta::{
+    Catalogue, Command, ProposeError, TrashChange, Volume, repair_controller::trash::Demand,
+};
 use holdfast_types::{DiskId, StripeId};
 use std::{
     collections::{BTreeMap, BTreeSet},

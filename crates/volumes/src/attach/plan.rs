@@ -23,7 +23,7 @@ pub(super) struct Wanted {
 }
 
 /// Orders the `hosts` that could run the engine of a restricted node, the best one first.
-pub(crate) fn rank_hosts(
+pub(super) fn rank_hosts(
     catalogue: &Catalogue,
     volume: &Volume,
     mut hosts: Vec<NodeId>,
@@ -117,7 +117,7 @@ fn check_stream_limit(
 
 /// How a node gets read-only access without disconnecting the volume's clients.
 #[derive(Debug, PartialEq)]
-pub(crate) enum ReadOnly {
+pub(super) enum ReadOnly {
     /// The node holds a read-only attachment already.
     Held,
     /// An ordinary attach is harmless, provided that the `idle` nodes have no clients.
@@ -127,7 +127,7 @@ pub(crate) enum ReadOnly {
     Join { holder: NodeId, idle: Vec<NodeId>, command: Option<Box<Command>> },
 }
 
-pub(crate) fn read_only(
+pub(super) fn read_only(
     catalogue: &Catalogue,
     volume: &Volume,
     node: NodeId,
@@ -158,7 +158,7 @@ pub(crate) fn read_only(
 }
 
 /// The node to which the engine must return before `reader` stops reading, if it has failed over there.
-pub(crate) fn refuge(
+pub(super) fn refuge(
     catalogue: &Catalogue,
     volume: &Volume,
     reader: NodeId,

@@ -50,7 +50,7 @@ pub(crate) async fn attach(
     if let Some(command) = command {
         let answer = cluster.summary(node).await;
         answer.map_err(|cause| Refusal::ReaderSilent { node: name_of(cluster, node), cause })?;
-        cluster.propose(*command).await.map_err(|error| errors::refused(cluster, error))?;
+        errors::propose(cluster, *command).await?;
     }
     served(cluster, volume, holder, volume.attached.is_some_and(|it| it.read_only)).await?;
     // The node must apply the change before a client connects. If this query fails, Raft delivers

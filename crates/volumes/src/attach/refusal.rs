@@ -6,7 +6,7 @@ use holdfast_engine::shard::ATTACHED_VOLUMES_MAX;
 use holdfast_meta::VolumeName;
 
 #[derive(Debug, PartialEq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(super) enum Refusal {
     #[error("the node has reached its limit of {ATTACHED_VOLUMES_MAX} attached volumes")]
     EngineLimit,
     #[error(

@@ -7,20 +7,20 @@ use holdfast_types::Lsn;
 
 /// A replica and the state that its node reports for it.
 #[derive(Clone, Debug)]
-pub(crate) struct SurvivingReplica {
-    pub(crate) at: ReplicaMember,
+pub(super) struct SurvivingReplica {
+    pub(super) at: ReplicaMember,
     /// The name of the replica's node.
-    pub(crate) node: String,
-    pub(crate) voter: bool,
+    pub(super) node: String,
+    pub(super) voter: bool,
     /// Whether the volume's replica set lists this replica, as a member or as a learner.
-    pub(crate) listed: bool,
-    pub(crate) found: Result<SurvivingState, QueryError>,
-    pub(crate) doubt: Option<Doubt>,
+    pub(super) listed: bool,
+    pub(super) found: Result<SurvivingState, QueryError>,
+    pub(super) doubt: Option<Doubt>,
 }
 
 impl SurvivingReplica {
     /// The last record that a recovery from this replica would keep, or `None` if it is unusable.
-    pub(crate) fn recoverable(&self) -> Option<LogEnd> {
+    pub(super) fn recoverable(&self) -> Option<LogEnd> {
         let found = self.found.as_ref().ok()?;
         // A rebuild that has not stored any record yet leaves an empty replica, even of a clone.
         let is_blank = !self.voter && found.recoverable.lsn == Lsn::ZERO;
@@ -28,7 +28,7 @@ impl SurvivingReplica {
     }
 
     /// Compares the replica with the bounds of a catalogue that was read before its state.
-    pub(crate) fn find_doubt(&self, catalogue: &Catalogue, stripe: StripeRef<'_>) -> Option<Doubt> {
+    pub(super) fn find_doubt(&self, catalogue: &Catalogue, stripe: StripeRef<'_>) -> Option<Doubt> {
         let found = self.found.as_ref().ok().filter(|it| it.history == stripe.history);
         let is_rolled_back = |lsn| catalogue.bounds(stripe).is_rolled_back(self.at.replica, lsn);
         match (stripe.doubts.get(&self.at.replica), found) {
@@ -43,7 +43,7 @@ impl SurvivingReplica {
         }
     }
 
-    pub(crate) fn has_diverged(&self) -> bool {
+    pub(super) fn has_diverged(&self) -> bool {
         self.doubt == Some(Doubt::Diverged)
     }
 
@@ -55,7 +55,7 @@ impl SurvivingReplica {
 
 /// Whether the surviving replicas hold every committed record, with an explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum LossVerdict {
+pub(super) enum LossVerdict {
     /// Every committed record survives, and a new engine will find it.
     Intact(String),
     /// Committed records may be missing, so no engine can serve the volume.
@@ -64,7 +64,7 @@ pub(crate) enum LossVerdict {
 
 impl LossVerdict {
     /// Explains the verdict in one sentence.
-    pub(crate) fn reason(&self) -> &str {
+    pub(super) fn reason(&self) -> &str {
         match self {
             Self::Intact(reason) | Self::Lost(reason) => reason,
         }
@@ -73,7 +73,7 @@ impl LossVerdict {
 
 /// Decides whether data may be lost. Every committed record is on a majority of the voters, so
 /// nothing is lost if the intact voters intersect every majority.
-pub(crate) fn assess(copies: &[SurvivingReplica]) -> LossVerdict {
+pub(super) fn assess(copies: &[SurvivingReplica]) -> LossVerdict {
     let voters = copies.iter().filter(|copy| copy.voter);
     let (of, left) =
         (voters.clone().count(), voters.filter(|copy| copy.is_authoritative()).count());
@@ -87,7 +87,7 @@ pub(crate) fn assess(copies: &[SurvivingReplica]) -> LossVerdict {
 
 /// Returns why a rollback keeps engines from serving the volume, if it does. The rules are those by
 /// which an engine chooses the best log.
-pub(crate) fn rollback(
+pub(super) fn rollback(
     catalogue: &Catalogue,
     stripe: StripeRef<'_>,
     copies: &[SurvivingReplica],
@@ -156,13 +156,13 @@ fn idle_history(
 }
 
 /// Returns the usable replica with the highest recoverable (epoch, LSN). The first one wins a tie.
-pub(crate) fn best(copies: &[SurvivingReplica]) -> Option<&SurvivingReplica> {
+pub(super) fn best(copies: &[SurvivingReplica]) -> Option<&SurvivingReplica> {
     let usable = copies.iter().rev().filter(|copy| copy.recoverable().is_some());
     usable.max_by_key(|copy| copy.recoverable())
 }
 
 /// Describes in one sentence what a recovery from `copy` would lose, or `None` if it is unusable.
-pub(crate) fn loss(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Option<String> {
+pub(super) fn loss(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Option<String> {
     let recovered_end = copy.recoverable()?;
     if copies.iter().any(SurvivingReplica::has_diverged) {
         return Some(loss_by_choice(copy, copies));
@@ -213,7 +213,7 @@ fn loss_by_choice(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Strin
 
 /// A text that does not identify exactly one replica.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BadReplicaName {
+pub(super) enum BadReplicaName {
     #[error("the volume has no replica {0}, by id or by node name")]
     Unknown(String),
     #[error("the volume has several replicas on {0}: name one by its id")]
@@ -221,7 +221,7 @@ pub(crate) enum BadReplicaName {
 }
 
 /// Finds a replica by its id or by the name of its node.
-pub(crate) fn named<'a>(
+pub(super) fn named<'a>(
     copies: &'a [SurvivingReplica],
     text: &str,
 ) -> Result<&'a SurvivingReplica, BadReplicaName> {

@@ -32,11 +32,11 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Clone)]
-pub(crate) struct ComparedReplica {
+pub(super) struct ComparedReplica {
     cluster: Cluster,
     stripe: StripeId,
-    pub(crate) at: ReplicaMember,
-    pub(crate) voter: bool,
+    pub(super) at: ReplicaMember,
+    pub(super) voter: bool,
 }
 
 impl ComparedReplica {
@@ -111,7 +111,7 @@ fn digest(sum: &SlotChecksums) -> SlotDigest {
 }
 
 /// Compares these slots of the head or a snapshot on the voters. Errors name their nodes.
-pub(crate) async fn compare_part(
+pub(super) async fn compare_part(
     cluster: &Cluster,
     stripe: StripeRef<'_>,
     snapshot: Option<SnapshotSlots>,
@@ -133,7 +133,7 @@ pub(crate) async fn compare_part(
     walked
 }
 
-pub(crate) async fn drive(
+pub(super) async fn drive(
     cluster: &Cluster,
     stripe: StripeRef<'_>,
     copies: &[ComparedReplica],
@@ -193,7 +193,7 @@ impl Controller for Walker<'_> {
     }
 }
 
-pub(crate) fn copies(cluster: &Cluster, stripe: StripeRef<'_>) -> Vec<ComparedReplica> {
+pub(super) fn copies(cluster: &Cluster, stripe: StripeRef<'_>) -> Vec<ComparedReplica> {
     let copy =
         |&at, voter| ComparedReplica { cluster: cluster.clone(), stripe: stripe.id, at, voter };
     let voters = stripe.set.members.iter().map(|member| copy(member, true));

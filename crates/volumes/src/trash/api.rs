@@ -133,9 +133,7 @@ async fn pin_and_undelete(
     volume: Volume,
     undelete: Command,
 ) -> Result<Option<String>, ErrorBody> {
-    let propose = async |command| {
-        cluster.propose(command).await.map_err(|error| errors::refused(&cluster, error))
-    };
+    let propose = |command| errors::propose(&cluster, command);
     let must_pin = volume.settings.reserve && cluster.meta.feature_level() >= FeatureLevel::V9;
     let term = volume.trash_term().filter(|_| must_pin);
     if term.is_some() {

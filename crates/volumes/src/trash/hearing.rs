@@ -42,17 +42,6 @@ pub(super) struct RollCall<'a> {
     pub(super) hearing: Hearing,
 }
 
-impl Controller {
-        RollCall { cluster, unheard: self, hearing: Hearing::default() }
-    }
-}
-
-struct RollCall<'a> {
-    cluster: &'a Cluster,
-    unheard: &'a Unheard,
-    hearing: Hearing,
-}
-
 impl Controller for RollCall<'_> {
     fn schedule(&self) -> Schedule {
         Schedule::every(ASK_INTERVAL)
