@@ -27,7 +27,13 @@ pub(crate) fn expected_nodes(cluster: &Cluster, catalogue: &Catalogue) -> usize 
 pub async fn wait_for_nodes(cluster: &Cluster) -> Option<String> {
     let has_all = |it: &Catalogue| it.storage_nodes().count() >= expected_nodes(cluster, it);
     let mut changes = cluster.meta.catalogue();
-    let _ = tokio::time::timeout(FORMING_MAX, changes.wait_for(|now| has_all(now))).await;
+    let formed = async {
+        while !has_all(&cluster.catalogue()) {
+            changes.changed().await.ok()?;
+        }
+        Some(())
+    };
+    let _ = tokio::time::timeout(FORMING_MAX, formed).await;
     let catalogue = cluster.catalogue();
     let (known, mut absent) = (registered(&catalogue), (*cluster.seeds).clone());
     absent.extend(cluster.meta.status().addresses.into_values());
