@@ -1,7 +1,7 @@
 //! Commands to the catalogue.
 //!
-//! They are stored in the Raft log and sent between nodes. A new command needs a tag in
-//! `encoding`, a [feature level](Command::minimum_level) and a handler.
+//! They are stored in the Raft log and sent between nodes. A new command needs a handler, and a tag
+//! and a [feature level](Command::minimum_level) in `encoding`.
 
 mod arguments;
 mod encoding;

@@ -1,6 +1,10 @@
 //! Feature levels: which commands and messages every node of a cluster understands (ADR 0046).
 
-use crate::{Command, InitialSetting, SnapshotChange, TrashChange, command::Released};
+use crate::{
+    Access, Command, ComputeChange, InitialSetting, ProvisioningChange, SecurityChange,
+    SnapshotChange, TrashChange, command::Released,
+};
+use holdfast_trust::{Grant, Right};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -62,101 +66,34 @@ impl fmt::Display for FeatureLevel {
 impl Command {
     /// The lowest level at which every node decodes this command and gives it the same meaning.
     #[must_use]
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn minimum_level(&self) -> FeatureLevel {
+        use ProvisioningChange::{DefaultReplicas, TieBreaker};
         let released = || Released::of(self).as_ref().map(Released::level);
         match self {
-            Self::Attach { access: crate::Access::Restricted { .. }, .. }
-            | Self::Compute(
-                crate::ComputeChange::Restrict { .. } | crate::ComputeChange::Rekey { .. },
-            ) => FeatureLevel::V8,
-            Self::Security(crate::SecurityChange::Grant(_, grant))
-                if matches!(grant.right, holdfast_trust::Right::Restricted(_)) =>
-            {
+            Self::Snapshot(SnapshotChange::RestartClone { .. }) => FeatureLevel::V6,
+            Self::Attach { access: Access::Restricted { .. }, .. }
+            | Self::Compute(ComputeChange::Restrict { .. } | ComputeChange::Rekey { .. })
+            | Self::Security(SecurityChange::Grant(_, Grant { right: Right::Restricted(_), .. })) => {
                 FeatureLevel::V8
             }
-            Self::Provisioning(
-                crate::ProvisioningChange::DefaultReplicas(_)
-                | crate::ProvisioningChange::TieBreaker(..),
-            )
+            Self::Provisioning(DefaultReplicas(_) | TieBreaker(..))
             | Self::Trash(
                 TrashChange::GiveWay(_) | TrashChange::SetTerm(..) | TrashChange::Spare(..),
             ) => FeatureLevel::V9,
-            Self::ChangeSettings { patch, .. } => FeatureLevel::V9.max(patch.level()),
+            Self::ChangeSettings { patch, .. } => self.tag_level().max(patch.level()),
             Self::CreateVolume(new) => released().unwrap_or_else(|| {
-                let levels = new.settings.iter().map(|it| match it {
-                    InitialSetting::Patch(patch) => FeatureLevel::V9.max(patch.level()),
-                    InitialSetting::Spare(_) => FeatureLevel::V9,
-                    InitialSetting::DefaultMinimum
-                    | InitialSetting::Qos(_)
-                    | InitialSetting::KeepLocal
-                    | InitialSetting::Labels(_)
-                    | InitialSetting::Schedule(..)
-                    | InitialSetting::Protection(..)
-                    | InitialSetting::CrossZoneReads
-                    | InitialSetting::SpreadGroup(_)
-                    | InitialSetting::Reserve => FeatureLevel::V8,
-                });
-                levels.max().unwrap_or(FeatureLevel::V8)
+                let command = |it: InitialSetting| it.command(new.volume.id, new.volume.replicas);
+                let commands = new.settings.iter().cloned().map(command);
+                commands.map(|it| it.minimum_level()).fold(self.tag_level(), Ord::max)
             }),
-            Self::Attach { .. } | Self::Release { .. } | Self::Security(_) => {
-                released().unwrap_or(FeatureLevel::V7)
-            }
             Self::If { command, .. } => {
                 released().unwrap_or_else(|| FeatureLevel::V7.max(command.minimum_level()))
             }
-            Self::InitCluster { .. }
-            | Self::PutNode(_)
-            | Self::RemoveNode { .. }
-            | Self::PutDisk(_)
-            | Self::RemoveDisk { .. }
-            | Self::DeleteVolume { .. }
-            | Self::ReplicaReady { .. }
-            | Self::ReplicaGone { .. }
-            | Self::Detach { .. }
-            | Self::GrantEpoch { .. }
-            | Self::ChangeSet { .. }
-            | Self::Resize { .. } => FeatureLevel::V1,
-            Self::AddReplica { .. }
-            | Self::DropReplica { .. }
-            | Self::MaintenanceAttach { .. }
-            | Self::SetSchedulingState { .. }
-            | Self::SetReplicas { .. }
-            | Self::MoveEngine { .. }
-            | Self::HandOver { .. }
-            | Self::Relay { .. }
-            | Self::RecoverVolume { .. }
-            | Self::MoveDisk { .. }
-            | Self::Reserve { .. }
-            | Self::Enforce { .. }
-            | Self::ReportReplicas { .. }
-            | Self::Adopt { .. }
-            | Self::DeclareTags { .. }
-            | Self::ChangeTags { .. }
-            | Self::SetPlacementRules { .. }
-            | Self::MoveReplica { .. }
-            | Self::SetFillLimits { .. }
-            | Self::NoteFullness { .. }
-            | Self::Rebalance { .. }
-            | Self::KeepLocal { .. } => FeatureLevel::V2,
-            Self::DrainDisk { .. } | Self::MoveWithinNode { .. } => FeatureLevel::V3,
-            Self::Snapshot(SnapshotChange::RestartClone { .. })
-            | Self::ReserveIfUnchanged { .. }
-            | Self::Compute(_)
-            | Self::SetDeletionProtection { .. } => FeatureLevel::V6,
-            Self::SetReplicasWithDefaultMinimum { .. }
-            | Self::SetDefaults { .. }
-            | Self::ForgetNode { .. } => FeatureLevel::V7,
-            Self::Snapshot(_) => FeatureLevel::V4,
-            Self::LabelVolume { .. } | Self::SetQos { .. } => FeatureLevel::V5,
-            Self::Progress(_)
-            | Self::Trash(_)
-            | Self::Provisioning(_)
-            | Self::SetCrossZoneReads { .. } => FeatureLevel::V8,
             Self::Backup(change) => change.minimum_level(),
             // The command needs the level that it sets, so an ordinary proposal cannot raise the
             // level.
-            Self::RaiseFeatureLevel { level } => FeatureLevel::V3.max(*level),
+            Self::RaiseFeatureLevel { level } => self.tag_level().max(*level),
+            _ => released().unwrap_or_else(|| self.tag_level()),
         }
     }
 }

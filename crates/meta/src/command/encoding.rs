@@ -4,20 +4,29 @@
 //! nodes can read it. A tag is never reused, and its fields never change.
 
 use super::{Command, released::Released};
+use crate::FeatureLevel;
 use serde::de::{self, EnumAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 
-/// Implements `has_tag`, `write` and `read` for an enum from a table of tags. The patterns after
-/// `except` match the variants that the caller encodes by other means.
+/// Implements `has_tag`, `tag_level`, `write` and `read` for an enum from a table of tags. The
+/// patterns after `except` match the variants that the caller encodes by other means.
 macro_rules! tags {
     (
         $Enum:ident $(except $other:pat)?,
-        $($tag:literal => $Variant:ident $({ $($field:ident),+ })? $(($only:ident))?,)+
+        $($tag:literal => $Variant:ident $({ $($field:ident),+ })? $(($only:ident))? since $level:ident,)+
     ) => {
         impl $Enum {
             fn has_tag(tag: u32) -> bool {
                 [$($tag),+].contains(&tag)
+            }
+
+            /// The feature level that introduced this variant's tag.
+            pub(crate) fn tag_level(&self) -> FeatureLevel {
+                match self {
+                    $(Self::$Variant { .. } => FeatureLevel::$level,)+
+                    $($other => unreachable!("this command is not encoded by the table"),)?
+                }
             }
 
             fn write<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
@@ -46,74 +55,74 @@ const IF: u32 = 52;
 
 tags! {
     Command except  Self::Security(_) | Self::If { .. },
-    0 => InitCluster { cluster },
-    1 => PutNode(node),
-    2 => RemoveNode { node, force },
-    3 => PutDisk(disk),
-    4 => RemoveDisk { drive },
-    6 => DeleteVolume { volume },
-    7 => ReplicaReady { stripe, replica },
-    8 => ReplicaGone { stripe, replica },
-    10 => Detach { volume },
-    11 => GrantEpoch { volume, node, expected },
-    12 => ChangeSet { stripe, epoch, generation, members },
-    13 => Resize { volume, size_bytes },
-    14 => AddReplica { stripe, generation, member },
-    15 => DropReplica { stripe, generation, replica },
-    16 => MaintenanceAttach { volume, epoch, node },
-    17 => SetSchedulingState { node, state },
-    18 => SetReplicas { volume, replicas, min_replicas },
-    19 => MoveEngine { volume, to },
-    20 => HandOver { volume, epoch, to },
-    21 => Relay { volume, node, relays },
-    22 => RecoverVolume { stripe, epoch, generation, replica, history },
-    23 => MoveDisk { disk, from },
-    24 => Reserve { volume, by, change },
-    25 => Enforce { volume, epoch, fence },
-    26 => ReportReplicas { disk, replicas },
-    27 => Adopt { report, member, floor },
-    28 => DeclareTags { owner, tags },
-    29 => ChangeTags { owner, add, remove },
-    31 => SetPlacementRules { volume, rules },
-    32 => MoveReplica { stripe, generation, replica, to },
-    33 => SetFillLimits { drive, limits },
-    34 => NoteFullness { disk, fullness },
-    35 => Rebalance { volume, wanted },
-    38 => KeepLocal { volume, local },
-    40 => DrainDisk { drive, draining },
-    41 => MoveWithinNode { stripe, generation, member },
-    42 => RaiseFeatureLevel { level },
-    45 => Snapshot(change),
-    46 => LabelVolume { volume, changes },
-    47 => Backup(change),
-    48 => SetQos { volume, qos },
-    49 => SetDeletionProtection { volume, enabled },
-    50 => ReserveIfUnchanged { volume, by, change, expected },
-    51 => Compute(change),
-    53 => Attach { volume, node, access },
-    54 => Release { volume, node },
-    55 => SetReplicasWithDefaultMinimum { volume, replicas },
-    56 => SetDefaults { two_copies },
-    57 => ForgetNode { node },
-    59 => Progress(change),
-    67 => Trash(change),
-    70 => CreateVolume(new),
-    71 => SetCrossZoneReads { volume, allowed },
-    80 => Provisioning(change),
-    81 => ChangeSettings { volume, patch },
+    0 => InitCluster { cluster } since V1,
+    1 => PutNode(node) since V1,
+    2 => RemoveNode { node, force } since V1,
+    3 => PutDisk(disk) since V1,
+    4 => RemoveDisk { drive } since V1,
+    6 => DeleteVolume { volume } since V1,
+    7 => ReplicaReady { stripe, replica } since V1,
+    8 => ReplicaGone { stripe, replica } since V1,
+    10 => Detach { volume } since V1,
+    11 => GrantEpoch { volume, node, expected } since V1,
+    12 => ChangeSet { stripe, epoch, generation, members } since V1,
+    13 => Resize { volume, size_bytes } since V1,
+    14 => AddReplica { stripe, generation, member } since V2,
+    15 => DropReplica { stripe, generation, replica } since V2,
+    16 => MaintenanceAttach { volume, epoch, node } since V2,
+    17 => SetSchedulingState { node, state } since V2,
+    18 => SetReplicas { volume, replicas, min_replicas } since V2,
+    19 => MoveEngine { volume, to } since V2,
+    20 => HandOver { volume, epoch, to } since V2,
+    21 => Relay { volume, node, relays } since V2,
+    22 => RecoverVolume { stripe, epoch, generation, replica, history } since V2,
+    23 => MoveDisk { disk, from } since V2,
+    24 => Reserve { volume, by, change } since V2,
+    25 => Enforce { volume, epoch, fence } since V2,
+    26 => ReportReplicas { disk, replicas } since V2,
+    27 => Adopt { report, member, floor } since V2,
+    28 => DeclareTags { owner, tags } since V2,
+    29 => ChangeTags { owner, add, remove } since V2,
+    31 => SetPlacementRules { volume, rules } since V2,
+    32 => MoveReplica { stripe, generation, replica, to } since V2,
+    33 => SetFillLimits { drive, limits } since V2,
+    34 => NoteFullness { disk, fullness } since V2,
+    35 => Rebalance { volume, wanted } since V2,
+    38 => KeepLocal { volume, local } since V2,
+    40 => DrainDisk { drive, draining } since V3,
+    41 => MoveWithinNode { stripe, generation, member } since V3,
+    42 => RaiseFeatureLevel { level } since V3,
+    45 => Snapshot(change) since V4,
+    46 => LabelVolume { volume, changes } since V5,
+    47 => Backup(change) since V5,
+    48 => SetQos { volume, qos } since V5,
+    49 => SetDeletionProtection { volume, enabled } since V6,
+    50 => ReserveIfUnchanged { volume, by, change, expected } since V6,
+    51 => Compute(change) since V6,
+    53 => Attach { volume, node, access } since V7,
+    54 => Release { volume, node } since V7,
+    55 => SetReplicasWithDefaultMinimum { volume, replicas } since V7,
+    56 => SetDefaults { two_copies } since V7,
+    57 => ForgetNode { node } since V7,
+    59 => Progress(change) since V8,
+    67 => Trash(change) since V8,
+    70 => CreateVolume(new) since V8,
+    71 => SetCrossZoneReads { volume, allowed } since V8,
+    80 => Provisioning(change) since V8,
+    81 => ChangeSettings { volume, patch } since V9,
 }
 
 tags! {
     Released,
-    5 => Create(volume),
-    9 => Attach { volume, node, read_only },
-    30 => CreateWithPlacement { volume, rules },
-    36 => AttachNumbered { volume, node, read_only },
-    37 => Change { volume, expected, change },
-    39 => Security(change),
-    43 => AttachReader { volume, node, attachment },
-    44 => CreateDegraded { volume, rules, wrapped_key },
-    58 => CreateStriped { volume, further, rules, wrapped_key, inflow },
+    5 => Create(volume) since V1,
+    9 => Attach { volume, node, read_only } since V1,
+    30 => CreateWithPlacement { volume, rules } since V2,
+    36 => AttachNumbered { volume, node, read_only } since V2,
+    37 => Change { volume, expected, change } since V2,
+    39 => Security(change) since V2,
+    43 => AttachReader { volume, node, attachment } since V3,
+    44 => CreateDegraded { volume, rules, wrapped_key } since V3,
+    58 => CreateStriped { volume, further, rules, wrapped_key, inflow } since V7,
 }
 
 impl Serialize for Command {

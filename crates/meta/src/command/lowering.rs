@@ -25,14 +25,12 @@ impl Command {
     /// Gives a change of a plain schedule the form that a cluster below level 6 needs.
     #[must_use]
     pub fn for_level(self, level: FeatureLevel) -> Self {
-        let Self::Backup(BackupChange::PutSchedule {
-            volume: Some(volume),
-            key: (action, name),
-            spec,
-        }) = self.clone()
+        let Self::Backup(BackupChange::PutSchedule { volume: Some(volume), key, spec }) =
+            self.clone()
         else {
             return self;
         };
+        let (action, name) = key;
         let is_plain = |it: &ScheduleSpec| {
             it.options == ScheduleOptions::default()
                 && it.target.is_some() == (action == ScheduleAction::Backup)

@@ -14,16 +14,13 @@ use serde::{Deserialize, Serialize};
 
 /// A released form of a command.
 pub(crate) enum Released {
+    /// A creation with all its replicas, and without placement rules or a key.
     Create(NewVolume),
-    CreateWithPlacement {
-        volume: VolumeSummary,
-        rules: PlacementRules,
-    },
-    CreateDegraded {
-        volume: VolumeSummary,
-        rules: PlacementRules,
-        wrapped_key: Option<String>,
-    },
+    /// Like `Create`, with placement rules.
+    CreateWithPlacement { volume: VolumeSummary, rules: PlacementRules },
+    /// A creation that may have fewer members than replicas.
+    CreateDegraded { volume: VolumeSummary, rules: PlacementRules, wrapped_key: Option<String> },
+    /// A creation with several stripes, each of which may lack members.
     CreateStriped {
         volume: NewVolume,
         further: Vec<Vec<ReplicaMember>>,
@@ -31,26 +28,15 @@ pub(crate) enum Released {
         wrapped_key: Option<String>,
         inflow: Option<(Inflow, String)>,
     },
-    Attach {
-        volume: VolumeId,
-        node: NodeId,
-        read_only: bool,
-    },
-    AttachNumbered {
-        volume: VolumeId,
-        node: NodeId,
-        read_only: bool,
-    },
-    AttachReader {
-        volume: VolumeId,
-        node: NodeId,
-        attachment: AttachmentNo,
-    },
-    Change {
-        volume: VolumeId,
-        expected: Precondition,
-        change: Change,
-    },
+    /// An attachment with [`Access::Unnumbered`].
+    Attach { volume: VolumeId, node: NodeId, read_only: bool },
+    /// An attachment with [`Access::Exclusive`].
+    AttachNumbered { volume: VolumeId, node: NodeId, read_only: bool },
+    /// An attachment with [`Access::Reader`], if the volume has this attachment number.
+    AttachReader { volume: VolumeId, node: NodeId, attachment: AttachmentNo },
+    /// A [`Command::If`] whose command concerns the same volume.
+    Change { volume: VolumeId, expected: Precondition, change: Change },
+    /// A [`Command::Security`], or the creation of an encrypted volume.
     Security(Security),
 }
 
@@ -111,22 +97,16 @@ impl Released {
         let inflow = source.inflow();
         Some(match wrapped_key {
             _ if matches!(source, VolumeSource::Clone(_)) => return None,
+            _ if !further.is_empty() && !degraded => return None,
             _ if !further.is_empty() => {
-                return degraded.then_some(Self::CreateStriped {
-                    volume,
-                    further,
-                    rules,
-                    wrapped_key,
-                    inflow,
-                });
+                Self::CreateStriped { volume, further, rules, wrapped_key, inflow }
             }
             _ if inflow.is_some() => return None,
             _ if degraded => Self::CreateDegraded { volume: volume.into(), rules, wrapped_key },
-            Some(wrapped_key) => Self::Security(Security::CreateEncrypted {
-                volume: volume.into(),
-                rules,
-                wrapped_key,
-            }),
+            Some(wrapped_key) => {
+                let volume = volume.into();
+                Self::Security(Security::CreateEncrypted { volume, rules, wrapped_key })
+            }
             None if rules == PlacementRules::default() => Self::Create(volume),
             None => Self::CreateWithPlacement { volume: volume.into(), rules },
         })
@@ -158,14 +138,8 @@ impl Released {
     /// The feature level that introduced this form.
     pub(crate) fn level(&self) -> FeatureLevel {
         match self {
-            Self::Create(_) | Self::Attach { .. } => FeatureLevel::V1,
             Self::Change { change: Change::AddPath { .. }, .. } => FeatureLevel::V6,
-            Self::CreateWithPlacement { .. }
-            | Self::AttachNumbered { .. }
-            | Self::Change { .. }
-            | Self::Security(_) => FeatureLevel::V2,
-            Self::CreateDegraded { .. } | Self::AttachReader { .. } => FeatureLevel::V3,
-            Self::CreateStriped { .. } => FeatureLevel::V7,
+            _ => self.tag_level(),
         }
     }
 }
@@ -173,25 +147,15 @@ impl Released {
 impl From<Released> for Command {
     fn from(released: Released) -> Self {
         let create = |volume: VolumeSummary, rules, wrapped_key, degraded| {
-            Self::CreateVolume(Box::new(Creation {
-                rules,
-                wrapped_key,
-                degraded,
-                ..NewVolume::from(volume).into()
-            }))
+            let plain = NewVolume::from(volume).into();
+            Self::CreateVolume(Box::new(Creation { rules, wrapped_key, degraded, ..plain }))
         };
         match released {
             Released::CreateStriped { volume, further, rules, wrapped_key, inflow } => {
                 let source =
                     inflow.map_or(VolumeSource::Empty, |(it, from)| VolumeSource::of(it, from));
-                Self::CreateVolume(Box::new(Creation {
-                    further,
-                    rules,
-                    wrapped_key,
-                    degraded: true,
-                    source,
-                    ..volume.into()
-                }))
+                let new = Creation { further, rules, wrapped_key, source, ..volume.into() };
+                Self::CreateVolume(Box::new(Creation { degraded: true, ..new }))
             }
             Released::Create(volume) => Self::create(volume),
             Released::CreateWithPlacement { volume, rules } => create(volume, rules, None, false),
@@ -249,11 +213,7 @@ impl Creation {
         rules: &PlacementRules,
         source: VolumeSource,
     ) -> Self {
-        Self {
-            rules: rules.clone(),
-            degraded: true,
-            source,
-            ..NewVolume::from(volume.clone()).into()
-        }
+        let plain = NewVolume::from(volume.clone()).into();
+        Self { rules: rules.clone(), degraded: true, source, ..plain }
     }
 }
