@@ -242,7 +242,7 @@ impl Planner {
     /// Takes a replica out of the layout, so that its place can be compared with others. Returns
     /// the data that this frees.
     fn lift(&mut self, at: StripeAt, part: PartAt) -> u64 {
-        self.replace(at, part, Replica { part, state: ReplicaState::Lifted });
+        self.set_state(at, part, ReplicaState::Lifted);
         self.release(at, part)
     }
 
@@ -250,6 +250,10 @@ impl Planner {
     fn lower(&mut self, at: StripeAt, from: PartAt, to: PartAt) -> u64 {
         self.replace(at, from, Replica { part: to, state: ReplicaState::Staying });
         self.charge(at, to)
+    }
+
+    fn set_state(&mut self, at: StripeAt, part: PartAt, state: ReplicaState) {
+        self.replace(at, part, Replica { part, state });
     }
 
     fn replace(&mut self, at: StripeAt, part: PartAt, new: Replica) {

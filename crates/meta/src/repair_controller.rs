@@ -242,7 +242,7 @@ impl ObservedState {
     }
 }
 
-/// Plans the commands for one volume.
+/// Plans the commands for one stripe.
 struct StripePlanner<'a> {
     catalogue: &'a Catalogue,
     observed: &'a ObservedState,
@@ -306,8 +306,12 @@ impl StripePlanner<'_> {
             }
         };
         let copy = set.all().find(is_stuck)?;
-        let (stripe, generation) = (stripe.id, set.generation);
-        Some(Command::MoveReplica { stripe, generation, replica: copy.replica, to: copy.disk })
+        Some(self.move_to(copy, copy.disk))
+    }
+
+    fn move_to(&self, copy: &ReplicaMember, to: DiskId) -> Command {
+        let (stripe, generation) = (self.stripe.id, self.stripe.set.generation);
+        Command::MoveReplica { stripe, generation, replica: copy.replica, to }
     }
 
     /// Whether a replica is leaving, lost, or has been missing for too long.
@@ -460,28 +464,26 @@ impl StripePlanner<'_> {
             return None;
         }
         let best = voters().min_by_key(|it| {
-            (
-                is_unfit(it.node),
-                self.observed.is_missing(it),
-                self.is_outdated(it),
-                self.is_leaving(it),
-                std::cmp::Reverse(held_by(it.node)),
-                it.replica,
-            )
+            let flaws = (self.observed.is_missing(it), self.is_outdated(it), self.is_leaving(it));
+            (is_unfit(it.node), flaws, std::cmp::Reverse(held_by(it.node)), it.replica)
         })?;
+        Some(self.maintain_on(Some(best.node)))
+    }
+
+    fn maintain_on(&self, node: Option<NodeId>) -> Command {
         let (volume, epoch) = (self.stripe.volume.id, self.stripe.volume.epoch);
-        Some(Command::MaintenanceAttach { volume, epoch, node: Some(best.node) })
+        Command::MaintenanceAttach { volume, epoch, node }
     }
 
     /// Ends the maintenance attachment once the volume is healthy.
     fn end_maintenance(&self) -> Option<Command> {
-        let (volume, epoch) = (self.stripe.volume.id, self.stripe.volume.epoch);
-        let mut further = self.stripe.volume.stripes().skip(1);
+        let volume = self.stripe.volume;
+        let mut further = volume.stripes().skip(1);
         let settled = self.stripe.id.is_first()
             && further.all(|stripe| self.is_repaired(stripe))
             && self.stripe.set.members.len() == self.wanted()
-            && !self.catalogue.has_snapshot_work(self.stripe.volume);
-        let can_end = self.catalogue.maintenance_attachment(volume).is_some() && settled;
-        can_end.then_some(Command::MaintenanceAttach { volume, epoch, node: None })
+            && !self.catalogue.has_snapshot_work(volume);
+        let can_end = self.catalogue.maintenance_attachment(volume.id).is_some() && settled;
+        can_end.then(|| self.maintain_on(None))
     }
 }

@@ -125,7 +125,7 @@ impl ReplicaLabel {
 /// A replica's report of its identity, state and label.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LabelReport {
-    /// The replica's volume.
+    /// The replica's stripe.
     pub stripe: StripeId,
     /// The replica that reports its label.
     pub replica: ReplicaId,

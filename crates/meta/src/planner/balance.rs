@@ -168,9 +168,8 @@ impl Planner {
         most: u32,
     ) -> Vec<DriveIndex> {
         let (mut listed, mut in_zone) = (Vec::new(), BTreeMap::new());
-        for &(_, index) in
-            drives.iter().take_while(|it| it.0 <= most).filter(|it| self.is_target(it.1))
-        {
+        let emptier = drives.iter().take_while(|it| it.0 <= most).map(|it| it.1);
+        for index in emptier.filter(|it| self.is_target(*it)) {
             let drive = &self.cluster.drives[index];
             let node = &self.cluster.nodes[drive.node];
             let count = in_zone.entry((node.zone, node.admission)).or_insert(0);
@@ -217,12 +216,9 @@ impl Planner {
             let Some(offer) = self.offers_of(at, drive).min() else { continue };
             let (needed, change) = (self.needed_bytes(at, offer.part), offer.cost - now);
             let fill = self.fill(drive, needed);
+            let joins_group = change[Rule::UsedNodes].max(change[Rule::GroupNodes]) > 0;
             let helps = match logged {
-                Some(_)
-                    if stays_apart && change[Rule::UsedNodes].max(change[Rule::GroupNodes]) > 0 =>
-                {
-                    false
-                }
+                Some(_) if stays_apart && joins_group => false,
                 Some(logged) => self.has_space(offer.part, needed.saturating_add(logged)),
                 None => drive != from.drive && change.is_harmless(),
             };
@@ -231,12 +227,8 @@ impl Planner {
                 if change.is_harmless() && !is_above_mean {
                     return Some((Cost::default(), offer.part));
                 }
-                fallbacks.push((
-                    change.stable().max(Cost::default()),
-                    is_above_mean,
-                    nth,
-                    offer.part,
-                ));
+                let harm = change.stable().max(Cost::default());
+                fallbacks.push((harm, is_above_mean, nth, offer.part));
             }
         }
         fallbacks.into_iter().min().map(|(harm, _, _, part)| (harm, part))
@@ -310,24 +302,20 @@ impl Planner {
             let mut counted: Vec<Resident> = residents.iter().filter(is_counted).copied().collect();
             let mut piles = vec![0; counts().count()];
             counted.iter().for_each(|(_, part)| piles[part.part] += 1);
-            let is_crowded = |planner: &Self, (at, from): Resident, other: i64| match planner
-                .cluster
-                .volumes[at.volume]
-                .balancing
-            {
-                Balancing::Off => false,
-                Balancing::Automatic => piles[from.part] > 2 * (other + 1),
-                Balancing::Requested => piles[from.part] > other + 1,
+            let is_crowded = |planner: &Self, (at, from): Resident, other: i64| {
+                let balancing = planner.cluster.volumes[at.volume].balancing;
+                match balancing {
+                    Balancing::Off => false,
+                    Balancing::Automatic => piles[from.part] > 2 * (other + 1),
+                    Balancing::Requested => piles[from.part] > other + 1,
+                }
             };
             counted.retain(|it| is_crowded(self, *it, fewest) && self.can_move(it.0, it.1));
             counted.sort_by_key(|(at, part)| (-piles[part.part], self.stripe(*at).own_bytes));
             moves.extend(counted.into_iter().find_map(|(at, from)| {
                 let best = self.without(at, from, |it, now| {
-                    let harmless =
-                        it.offers_of(at, drive).filter(|to| (to.cost - now).is_harmless());
-                    harmless
-                        .filter(|to| is_crowded(it, (at, from), it.part(to.part).replicas))
-                        .min()
+                    let offers = it.offers_of(at, drive).filter(|to| (to.cost - now).is_harmless());
+                    offers.filter(|to| is_crowded(it, (at, from), it.part(to.part).replicas)).min()
                 })?;
                 Some(self.start(at, from, best.part, MoveReason::Shard))
             }));

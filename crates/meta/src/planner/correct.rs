@@ -4,8 +4,8 @@
 //! it. Relieving a full drive may, but no move fills a drive. Planning therefore comes to rest.
 
 use super::{
-    Balancing, LOOKAHEAD_MAX, Mobility, NodeIndex, PartAt, Planner, Replica, ReplicaState, Rule,
-    StripeAt, VolumeIndex,
+    Balancing, LOOKAHEAD_MAX, Mobility, NodeIndex, PartAt, Planner, ReplicaState, Rule, StripeAt,
+    VolumeIndex,
     rules::{Cost, Offer},
     vacancies::Vacancies,
 };
@@ -203,11 +203,8 @@ impl Planner {
                     && planner.is_available(it.part.drive)
                     && planner.is_idle(planner.node(from))
             });
-            Some(
-                ready
-                    .min()
-                    .map_or(Correction::Waiting, |(it, why)| Correction::Ready(it.part, *why)),
-            )
+            let ready = ready.min().map(|(it, why)| Correction::Ready(it.part, *why));
+            Some(ready.unwrap_or(Correction::Waiting))
         })
     }
 
@@ -237,11 +234,8 @@ impl Planner {
             let Some((group, local)) = whole.group.zip(whole.local) else { continue };
             let Some((_, first)) = self.layout(volume).next() else { continue };
             let node = self.node(first);
-            if node != local
-                && self
-                    .layout(volume)
-                    .all(|(at, it)| self.node(it) == node && self.can_move(at, it))
-            {
+            let can_leave = |(at, part)| self.node(part) == node && self.can_move(at, part);
+            if node != local && self.layout(volume).all(can_leave) {
                 displaced.insert((group, node), Displaced { volume, node, local });
             }
         }
@@ -262,43 +256,27 @@ impl Planner {
     /// Moves all members of a ring to their local nodes, or none.
     fn exchange(&mut self, ring: &[Displaced], moves: &mut Vec<Move>) {
         let (mut steps, total) = (Vec::<Move>::new(), Cell::new(Cost::default()));
-        for member in ring {
-            let local = BTreeSet::from([member.local]);
-            let found = self.vacate(
-                member.volume,
-                member.node,
-                &local,
-                MoveReason::Near,
-                |_, _, change| {
-                    total.set(total.get() + change);
-                    true
-                },
-            );
-            let Some(found) = found else {
-                self.undo(&steps);
-                return;
-            };
-            steps.extend(found);
+        let add_up = |_: &Self, _: &[Move], change| {
+            total.set(total.get() + change);
+            true
+        };
+        for &Displaced { volume, node, local } in ring {
+            match self.vacate(volume, node, &[local].into(), MoveReason::Near, add_up) {
+                Some(found) => steps.extend(found),
+                None => return self.undo(&steps),
+            }
         }
         self.undo(&steps);
         // Each drive holds its old replicas until the new ones are complete.
         let mut fits = true;
         for step in &steps {
-            self.replace(
-                step.stripe,
-                step.from,
-                Replica { part: step.from, state: ReplicaState::Leaving },
-            );
+            self.set_state(step.stripe, step.from, ReplicaState::Leaving);
             fits &= self.admits(step.stripe, step.to).is_ok();
             self.put(step.stripe, step.to);
         }
         for step in steps.iter().rev() {
             self.take(step.stripe, step.to);
-            self.replace(
-                step.stripe,
-                step.from,
-                Replica { part: step.from, state: ReplicaState::Staying },
-            );
+            self.set_state(step.stripe, step.from, ReplicaState::Staying);
         }
         if fits && total.get().is_gain() {
             for step in &steps {
@@ -311,15 +289,13 @@ impl Planner {
     /// Gathers a volume's stripes on fewer nodes, or else spreads them over those nodes' parts.
     fn arrange(&mut self, volume: VolumeIndex, moves: &mut Vec<Move>) {
         if let Some(steps) = self.disentangle(volume) {
-            self.start_together(steps, moves);
-            return;
+            return self.start_together(steps, moves);
         }
         if !self.can_rearrange(volume) {
             return;
         }
         if let Some(steps) = self.gather(volume) {
-            self.start_together(steps, moves);
-            return;
+            return self.start_together(steps, moves);
         }
         for (at, from) in Vec::from_iter(self.layout(volume)) {
             let nodes = |it: &Self, now: Cost| match now[Rule::Drives] {

@@ -1,7 +1,7 @@
 //! Places the replicas that do not exist yet: those of a new volume, a repair or a drain.
 
 use super::{
-    Blocked, PartAt, Planner, Replica, ReplicaState, StripeAt, VolumeIndex, rules::Cost,
+    Blocked, PartAt, Planner, ReplicaState, StripeAt, VolumeIndex, rules::Cost,
     vacancies::Vacancies,
 };
 use std::{cmp::Reverse, iter::repeat_n};
@@ -238,7 +238,7 @@ impl Planner {
 
     /// Counts the start of the rebuild at a stripe's [destination](Self::destination).
     pub fn begin(&mut self, at: StripeAt, part: PartAt) {
-        self.replace(at, part, Replica { part, state: ReplicaState::Building { held_bytes: 0 } });
+        self.set_state(at, part, ReplicaState::Building { held_bytes: 0 });
         self.occupy(part);
     }
 

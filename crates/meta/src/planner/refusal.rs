@@ -1,6 +1,7 @@
 //! The hard rules, and the reason for which each drive refuses a replica.
 
 use super::{Admission, DriveIndex, PartAt, Planner, ReplicaState, Stage, StripeAt};
+use holdfast_types::size;
 use std::fmt;
 
 /// The number of replicas that the store of one part can list.
@@ -57,8 +58,7 @@ impl Refusal {
 /// A clause about the drive.
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let show =
-            |bytes: &i128| holdfast_types::size::show(u64::try_from(*bytes).unwrap_or(u64::MAX));
+        let show = |bytes: &i128| size::show(u64::try_from(*bytes).unwrap_or(u64::MAX));
         match self {
             Self::SameNode => f.write_str("its node already has a replica"),
             Self::TieBreaker => f.write_str("its node is a tie-breaker"),

@@ -1,8 +1,7 @@
 //! Tries out changes of existing volumes, to say whether they would fit.
 
 use super::{
-    Blocked, Move, MoveReason, PartAt, Planner, Refusal, Replica, ReplicaState, Rule, StripeAt,
-    VolumeIndex,
+    Blocked, Move, MoveReason, PartAt, Planner, Refusal, ReplicaState, Rule, StripeAt, VolumeIndex,
 };
 
 impl Planner {
@@ -13,7 +12,7 @@ impl Planner {
     pub fn complete(&mut self, at: StripeAt) -> Result<(), Blocked> {
         for part in Vec::from_iter(self.stripe(at).places().rev()) {
             if self.without(at, part, |_, now| now[Rule::Constraints] > 0) {
-                self.replace(at, part, Replica { part, state: ReplicaState::Leaving });
+                self.set_state(at, part, ReplicaState::Leaving);
             }
         }
         while self.stripe(at).places().count() < self.cluster.volumes[at.volume].replicas {
@@ -52,9 +51,9 @@ impl Planner {
         }
         let mut moves = Vec::new();
         for (at, from, refusal) in tight.into_iter().rev() {
-            let has_room = |it: &Self| it.has_room_for(at, from).is_ok();
+            let has_room = |it: &Self, _| it.has_room_for(at, from).is_ok();
             // The departure of another stripe may have made room.
-            if !moves.is_empty() && self.without(at, from, |it, _| has_room(it)) {
+            if !moves.is_empty() && self.without(at, from, has_room) {
                 continue;
             }
             let best = self.without(at, from, |it, _| it.offers(at).min().filter(|_| may_move));

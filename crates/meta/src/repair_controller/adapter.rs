@@ -63,10 +63,8 @@ impl<'a> Adapter<'a> {
         let mut drives = BTreeMap::<_, Vec<PartRef<'_>>>::new();
         for disk in catalogue.parts() {
             if let Some(&node) = this.nodes.get(&disk.drive.node) {
-                drives
-                    .entry((node, disk.drive.path.as_str(), disk.id.drive()))
-                    .or_default()
-                    .push(disk);
+                let key = (node, disk.drive.path.as_str(), disk.id.drive());
+                drives.entry(key).or_default().push(disk);
             }
         }
         let is_always_full = mutant::active(Mutant::MovesForNothing);
@@ -252,13 +250,11 @@ impl<'a> Adapter<'a> {
             let state = if is_learner && observed.lost.contains(&copy.replica) {
                 // It is dropped before its node gets another, which earlier releases also support.
                 ReplicaState::Obstructing
-            } else if case.needs_replacement(copy) {
+            } else if case.needs_replacement(copy) && case.is_start_blocked() {
                 // The learner that lets an engine start must be on a further node.
-                if case.is_start_blocked() {
-                    ReplicaState::Obstructing
-                } else {
-                    ReplicaState::Leaving
-                }
+                ReplicaState::Obstructing
+            } else if case.needs_replacement(copy) {
+                ReplicaState::Leaving
             } else if is_learner && !observed.is_missing(copy) {
                 let held_bytes = observed.held_bytes.get(&copy.replica).copied().unwrap_or(0);
                 ReplicaState::Building { held_bytes }
@@ -307,9 +303,8 @@ impl<'a> Adapter<'a> {
         for (replica, wanted) in catalogue.replica_moves() {
             let copies =
                 catalogue.stripe(wanted.stripe).into_iter().flat_map(|it| it.get().set.all());
-            busy.extend(
-                copies.filter(|it| it.replica == replica).map(|it| it.disk).chain([wanted.to]),
-            );
+            busy.extend(copies.filter(|it| it.replica == replica).map(|it| it.disk));
+            busy.push(wanted.to);
         }
         for dropped in catalogue.dropped() {
             busy.push(dropped.copy.disk);

@@ -12,26 +12,24 @@ use holdfast_types::NodeId;
 impl StripePlanner<'_> {
     /// The next command for an engine that has to move.
     pub(super) fn plan_engine_move(&self) -> Option<Command> {
-        let Some(at) = self.stripe.volume.attached.map(|attached| attached.node) else {
-            return self.move_transfer();
-        };
+        let whole = self.stripe.volume;
+        let (volume, epoch) = (whole.id, whole.epoch);
+        let Some(at) = whole.attached.map(|it| it.node) else { return self.move_transfer() };
         let silent_ms = self.observed.silent_ms.get(&at).copied();
         let is_silent = silent_ms.is_some_and(|ms| ms >= self.rules.take_over_after_ms);
-        let is_lost = (is_silent || self.observed.stuck_engines.contains(&self.stripe.volume.id))
-            && self.stripe.volume.has_remote_clients();
+        let is_stuck = self.observed.stuck_engines.contains(&volume);
+        let is_lost = (is_silent || is_stuck) && whole.has_remote_clients();
         let is_drained = self.catalogue.scheduling_state(at) == SchedulingState::Draining
             && self.observed.served.contains_key(&self.stripe.id);
         let is_allowed = |node| self.works(node) && (is_lost || self.is_fit(node));
-        let target = self.catalogue.moves_to(self.stripe.volume.id).filter(|to| is_allowed(*to));
-        let (volume, epoch) = (self.stripe.volume.id, self.stripe.volume.epoch);
+        let target = self.catalogue.moves_to(volume).filter(|to| is_allowed(*to));
         match target {
             Some(to) if is_lost => Some(Command::HandOver { volume, epoch, to }),
             // A move is already in progress.
             Some(_) => None,
             None if is_lost || is_drained => {
                 let choose = |accepts: &dyn Fn(NodeId) -> bool| {
-                    let is_candidate = |node| self.can_take(node) && accepts(node);
-                    self.catalogue.next_engine_node(self.stripe.volume, is_candidate)
+                    self.catalogue.next_engine_node(whole, |it| self.can_take(it) && accepts(it))
                 };
                 let to = choose(&|node| self.is_fit(node)).or_else(|| choose(&is_allowed))?;
                 Some(Command::MoveEngine { volume, to })
@@ -49,8 +47,7 @@ impl StripePlanner<'_> {
         }
         let mut nodes = self.present().map(|copy| copy.node);
         let node = nodes.find(|node| self.works(*node) && self.is_fit(*node))?;
-        let (volume, epoch) = (self.stripe.volume.id, self.stripe.volume.epoch);
-        Some(Command::MaintenanceAttach { volume, epoch, node: Some(node) })
+        Some(self.maintain_on(Some(node)))
     }
 
     /// Whether another stripe of the volume no longer needs its maintenance engine.

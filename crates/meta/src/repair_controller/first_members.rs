@@ -19,12 +19,8 @@ impl StripePlanner<'_> {
         }
         if self.present().any(|copy| copy.ready) {
             let overdue = set.members.iter().find(|copy| !copy.ready)?;
-            let members = set
-                .members
-                .iter()
-                .filter(|copy| *copy != overdue)
-                .map(|copy| copy.replica)
-                .collect();
+            let others = set.members.iter().filter(|copy| *copy != overdue);
+            let members = others.map(|copy| copy.replica).collect();
             return Some(Command::ChangeSet { stripe, epoch: CLONE_EPOCH, generation, members });
         }
         let source = self.catalogue.stripe(self.stripe.origin()?.volume)?;

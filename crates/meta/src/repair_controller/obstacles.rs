@@ -67,13 +67,8 @@ impl StripePlanner<'_> {
         if !is_pinned || self.on_node(node).next().is_some() {
             return None;
         }
-        let replica = set.members.iter().find(|copy| self.needs_replacement(copy))?.replica;
-        Some(Command::MoveReplica {
-            stripe: self.stripe.id,
-            generation: set.generation,
-            replica,
-            to,
-        })
+        let failed = set.members.iter().find(|copy| self.needs_replacement(copy))?;
+        Some(self.move_to(failed, to))
     }
 
     /// Exactly half of the members intersect every majority, so they hold every committed write, and

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// A planned move of a replica to another disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProposedMove {
-    /// The replica's volume.
+    /// The replica's stripe.
     pub stripe: StripeId,
     /// The replica to move.
     pub replica: ReplicaId,
@@ -136,12 +136,8 @@ impl<'a> Pass<'a> {
             let (record, to) = (self.adapter.record(step.stripe), self.adapter.disk(step.to));
             let (stripe, generation, old) = (record.id, record.set.generation, self.source(step));
             if old.node != to.drive.node {
-                return Command::MoveReplica {
-                    stripe,
-                    generation,
-                    replica: old.replica,
-                    to: to.id,
-                };
+                let (replica, to) = (old.replica, to.id);
+                return Command::MoveReplica { stripe, generation, replica, to };
             }
             let member = ReplicaMember { replica: new_id(), disk: to.id, ready: false, ..old };
             Command::MoveWithinNode { stripe, generation, member }

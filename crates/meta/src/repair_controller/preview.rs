@@ -109,16 +109,8 @@ fn drain_as_observed(
         };
         let (bytes, freed_bytes) =
             (after.needed_bytes(&drained, stripe, to), after.freed_bytes(stripe, copy));
-        let (replica, from) = (copy.replica, copy.disk);
-        found.moves.push(ProposedMove {
-            stripe: stripe.id,
-            replica,
-            from,
-            to,
-            bytes,
-            freed_bytes,
-            why,
-        });
+        let (stripe, replica, from) = (stripe.id, copy.replica, copy.disk);
+        found.moves.push(ProposedMove { stripe, replica, from, to, bytes, freed_bytes, why });
         after.sharing.relocate(replica, from, to);
     }
     let mut seen = std::collections::BTreeSet::new();

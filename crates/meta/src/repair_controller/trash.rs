@@ -7,7 +7,7 @@ use super::{
     ObservedState, Pass, RepairPolicy, StripePlanner,
     space::{fullness_updates, limits, shortfall_bytes},
 };
-use crate::{BACKUP_LABEL, Catalogue, Command, StripeRef};
+use crate::{BACKUP_LABEL, Catalogue, Command, StripeRef, Volume};
 use holdfast_types::{DiskId, DriveId, ReplicaId, StripeId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ pub enum Estimate {
 /// A new replica of `stripe` that needs `bytes` on `disk`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Demand {
-    /// The volume that lacks a replica.
+    /// The stripe that lacks a replica.
     pub stripe: StripeId,
     /// The disk that would take it.
     pub disk: DiskId,
@@ -46,10 +46,8 @@ pub fn may_free_nothing(catalogue: &Catalogue, volume: VolumeId) -> bool {
     catalogue.snapshots_of(volume).any(|it| {
         let is_purged = (it.is_of_class() || it.label.labels.contains_key(BACKUP_LABEL))
             && catalogue.check_deletable(it).is_ok();
-        it.is_listed() && !is_purged
-            || catalogue
-                .clones_of(it.id)
-                .any(|clone| !clone.name.is_snapshot_view() && clone.is_listed())
+        let is_live = |clone: &Volume| !clone.name.is_snapshot_view() && clone.is_listed();
+        it.is_listed() && !is_purged || catalogue.clones_of(it.id).any(is_live)
     })
 }
 
@@ -134,11 +132,8 @@ pub fn demands(
         return Vec::new();
     }
     // A hang may end at any moment, so it justifies no purge.
-    let observed = &ObservedState {
-        hung_drives: Default::default(),
-        avoided_drives: Default::default(),
-        ..observed.clone()
-    };
+    let (hung_drives, avoided_drives) = Default::default();
+    let observed = &ObservedState { hung_drives, avoided_drives, ..observed.clone() };
     // A replica that only waits for its turn needs no room.
     let rules = RepairPolicy { rebuilds_max: usize::MAX, ..rules };
     let next = |planner: &StripePlanner<'_>, pass: &mut Pass<'_>| {
@@ -167,17 +162,13 @@ pub fn demands(
                 let lost = stripe.set.all().find(|it| it.replica == replica)?;
                 let fits = |disk: DiskId| {
                     let (limits, bytes) = (limits(&after, rules, disk), planner.needed_bytes(disk));
-                    emptied
-                        .spaces
-                        .get(&disk)
-                        .is_none_or(|it| shortfall_bytes(*it, limits, bytes) == 0)
+                    let space = emptied.spaces.get(&disk);
+                    space.is_none_or(|it| shortfall_bytes(*it, limits, bytes) == 0)
                 };
                 let is_open =
                     |disk| after.part(disk).is_some_and(|it| emptied.closure(it).is_none());
-                planner
-                    .successors(&mut pass, lost)
-                    .into_iter()
-                    .find(|it| is_open(*it) && fits(*it))?
+                let successors = planner.successors(&mut pass, lost);
+                successors.into_iter().find(|it| is_open(*it) && fits(*it))?
             }
             _ => return None,
         };
