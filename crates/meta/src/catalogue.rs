@@ -63,16 +63,13 @@ pub use minimum::{MAJORITY_MINIMUM_TAG, default_minimum};
 pub(crate) use model::Cluster;
 use model::RoleChange;
 pub use model::{
-    Attachment, BackupJob, BackupKind, BackupSchedule, BackupTarget, CloneOrigin, Drive, Inflow,
-    InflowStage, LifecyclePhase, Lineage, Node, Part, PartRef, Protection, ReplicaMember,
-    ReplicaSet, RestorePoint, Schedule, Snapshot, SnapshotLabel, SnapshotStage, Stripe, StripeRef,
-    TargetKey, TargetName, Volume,
+    Attachment, BackupJob, BackupKind, BackupListing, BackupSchedule, BackupState, BackupTarget,
+    CloneOrigin, CopiedState, CopyKind, Drive, Inflow, InflowGuard, InflowStage, LabelChanges,
+    Labels, LifecyclePhase, Lineage, Node, Part, PartRef, Protection, ReplicaMember, ReplicaSet,
+    RestorePoint, Schedule, SettingsPatch, Snapshot, SnapshotLabel, SnapshotStage, Stripe,
+    StripeRef, TargetKey, TargetName, TargetRecord, TrashEntry, TrashTerm, ViewJobs, Volume,
+    VolumeRole, VolumeSettings,
 };
-pub use model::{
-    BackupListing, BackupState, CopiedState, InflowGuard, TargetRecord, ViewJobs, VolumeRole,
-};
-pub use model::{CopyKind, LabelChanges, Labels, SettingsPatch, VolumeSettings};
-pub use model::{TrashEntry, TrashTerm};
 pub use outdated::NewerReplica;
 pub use placement_state::{
     FillLimits, Fullness, PlacementRules, RebalanceRequest, ReplicaMove, TagOwner, ZonePolicy,
@@ -104,7 +101,8 @@ use holdfast_types::{
     AttachmentNo, ClusterId, DiskId, DriveId, NodeId, ReplicaId, StripeId, VolumeId,
 };
 use snapshots::SnapshotTable;
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use table::Table;
 use volume_table::{IndexKey, VolumeTable};
 
@@ -125,9 +123,9 @@ pub struct Catalogue {
     pub(crate) volume_progress: Table<StripeId, VolumeProgress>,
     pub(crate) node_progress: Table<NodeId, NodeProgress>,
     /// See [`Self::has_returned`]. The latest is last.
-    pub(crate) unlisted_replicas: Arc<std::collections::VecDeque<ReplicaId>>,
+    pub(crate) unlisted_replicas: Arc<VecDeque<ReplicaId>>,
     /// The latest is last.
-    pub(crate) deleted_stripes: Arc<std::collections::VecDeque<DeletedStripe>>,
+    pub(crate) deleted_stripes: Arc<VecDeque<DeletedStripe>>,
 }
 
 impl Catalogue {

@@ -30,29 +30,22 @@ mod tag;
 
 pub use catalogue::{
     Attachment, AttachmentGeneration, BACKUP_LABEL, BackupChange, BackupCheck, BackupJob,
-    BackupKind, BackupRejection, BackupSchedule, BackupTarget, CLONE_EPOCH, COPY_LABEL, Catalogue,
-    CloneOrigin, Creation, Drive, DroppedReplica, FillLimits, FoundSnapshot, Fullness,
-    GROUP_VOLUMES_MAX, Inflow, InflowStage, InitialSetting, LifecyclePhase, Lineage, MEMBERS_MAX,
-    NewClone, Node, Part, PartRef, PlacementRules, Precondition, Protection, RebalanceRequest,
-    ReplicaMember, ReplicaMove, ReplicaSet, ReplicaState, RestorePoint, RetainReason,
-    SNAPSHOTS_PER_VOLUME_MAX, Schedule, SchedulingState, SecurityChange, Snapshot, SnapshotChange,
-    SnapshotLabel, SnapshotPart, SnapshotRejection, SnapshotStage, Stripe, StripeRef, TagOwner,
-    TargetKey, TargetName, UnconfirmedVolume, Volume, VolumeReservations, VolumeSource,
-    VolumeTotals, ZonePolicy,
+    BackupKind, BackupListing, BackupRejection, BackupSchedule, BackupState, BackupTarget,
+    CLONE_EPOCH, COPY_LABEL, Catalogue, CloneOrigin, ComputeChange, Concession, CopiedState,
+    CopyKind, Creation, Destruction, DiskClaim, Doubt, DrillChange, DrillJob, DrillState,
+    DrillSuccess, Drive, DroppedReplica, FillLimits, FoundReplica, FoundSnapshot, Fullness,
+    GROUP_VOLUMES_MAX, GivenUp, Inflow, InflowGuard, InflowStage, InitialSetting, LabelChanges,
+    Labels, LifecyclePhase, Lineage, MAJORITY_MINIMUM_TAG, MEMBERS_MAX, NewClone, NewerReplica,
+    Node, Part, PartRef, PlacementRules, Precondition, ProgressChange, Protection,
+    ProvisioningChange, RECOVERED_LABEL, REINSTALLED_TAG, RebalanceRequest, ReplicaMember,
+    ReplicaMove, ReplicaSet, ReplicaState, RestorePoint, RetainReason, SNAPSHOTS_PER_VOLUME_MAX,
+    Schedule, ScheduleAction, ScheduleKey, ScheduleOptions, ScheduleSpec, Schedules,
+    SchedulingState, SecurityChange, SettingsPatch, Snapshot, SnapshotChange, SnapshotLabel,
+    SnapshotPart, SnapshotRejection, SnapshotStage, Stripe, StripeRef, Surrender, TagOwner,
+    TargetKey, TargetName, TargetRecord, TrashChange, TrashEntry, TrashTerm, UnconfirmedVolume,
+    ViewJobs, Volume, VolumeReservations, VolumeRole, VolumeSettings, VolumeSource, VolumeTotals,
+    ZonePolicy, default_minimum,
 };
-pub use catalogue::{
-    BackupListing, BackupState, ComputeChange, CopiedState, InflowGuard, TargetRecord, ViewJobs,
-    VolumeRole,
-};
-pub use catalogue::{Concession, GivenUp, Surrender, TrashChange, TrashEntry, TrashTerm};
-pub use catalogue::{CopyKind, LabelChanges, Labels, SettingsPatch, VolumeSettings};
-pub use catalogue::{Destruction, DiskClaim, FoundReplica, REINSTALLED_TAG};
-pub use catalogue::{Doubt, NewerReplica, ProgressChange, ProvisioningChange};
-pub use catalogue::{
-    DrillChange, DrillJob, DrillState, DrillSuccess, RECOVERED_LABEL, ScheduleAction, ScheduleKey,
-    ScheduleOptions, ScheduleSpec, Schedules,
-};
-pub use catalogue::{MAJORITY_MINIMUM_TAG, default_minimum};
 pub use command::{Access, Command, NewVolume};
 pub use export::{CatalogueExport, CatalogueExportError};
 pub use frozen::{DiskSpec, NodeSpec, VolumeSummary};
@@ -63,6 +56,7 @@ pub use group::{
 };
 pub use level::FeatureLevel;
 pub use name::{BadName, BadSnapshotName, SnapshotName, VolumeName};
+use outcome::CommandResult;
 pub use outcome::{CommandOutcome, Rejected};
 pub use replica_label::{LabelReport, ReplicaLabel};
 pub use tag::{BadTag, Tag, Tags};

@@ -8,6 +8,9 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 
+/// The answer of the catalogue to a command.
+pub(crate) type CommandResult = Result<CommandOutcome, Rejected>;
+
 /// What an accepted command did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandOutcome {

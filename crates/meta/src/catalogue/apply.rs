@@ -1,8 +1,8 @@
 //! Dispatches commands to their handlers, and provides helpers that read and update records.
 
 use super::{Catalogue, Cluster, LifecyclePhase, Node, Volume};
-use crate::{Command, CommandOutcome, FeatureLevel, Rejected};
-use holdfast_types::{NodeId, VolumeId};
+use crate::{Command, CommandOutcome, CommandResult, FeatureLevel, Rejected};
+use holdfast_types::{Epoch, NodeId, VolumeId};
 use std::sync::Arc;
 
 impl Catalogue {
@@ -28,7 +28,7 @@ impl Catalogue {
         Ok(outcome)
     }
 
-    pub(super) fn dispatch(&mut self, command: &Command) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn dispatch(&mut self, command: &Command) -> CommandResult {
         match command {
             Command::InitCluster { cluster } => self.init_cluster(*cluster),
             Command::PutNode(node) => self.put_node(node, false),
@@ -36,7 +36,7 @@ impl Catalogue {
             Command::ForgetNode { node } => self.forget_node(*node),
             Command::RemoveNode { node, force } => self.remove_node(*node, *force),
             Command::PutDisk(disk) => self.put_disk(disk),
-            Command::RemoveDisk { drive: disk } => self.remove_disk(*disk),
+            Command::RemoveDisk { drive } => self.remove_disk(*drive),
             Command::CreateVolume(new) => self.create(new),
             Command::DeleteVolume { volume } => self.delete_volume(*volume),
             Command::Provisioning(change) => self.change_provisioning(change),
@@ -87,11 +87,11 @@ impl Catalogue {
             Command::MoveReplica { stripe, generation, replica, to } => {
                 self.move_replica(*stripe, *generation, *replica, *to)
             }
-            Command::SetFillLimits { drive: disk, limits } => self.set_fill_limits(*disk, *limits),
+            Command::SetFillLimits { drive, limits } => self.set_fill_limits(*drive, *limits),
             Command::NoteFullness { disk, fullness } => self.note_fullness(*disk, *fullness),
             Command::Rebalance { volume, wanted } => self.set_rebalance(*volume, *wanted),
             Command::Security(change) => self.change_security(change),
-            Command::DrainDisk { drive: disk, draining } => self.drain_disk(*disk, *draining),
+            Command::DrainDisk { drive, draining } => self.drain_disk(*drive, *draining),
             Command::MoveWithinNode { stripe, generation, member } => {
                 self.move_within_node(*stripe, *generation, *member)
             }
@@ -144,6 +144,13 @@ impl Catalogue {
         }
     }
 
+    /// A copy of an active volume, if `epoch` is that of its current engine.
+    pub(super) fn reported_by(&self, id: VolumeId, epoch: Epoch) -> Result<Volume, Rejected> {
+        let volume = self.active(id)?;
+        volume.check_epoch(epoch)?;
+        Ok(volume)
+    }
+
     /// Copies of the volumes that match. This visits every volume, so only rare commands use it.
     pub(super) fn select(&self, matches: impl Fn(&Volume) -> bool) -> Vec<Volume> {
         self.volumes().filter(|volume| matches(volume)).cloned().collect()
@@ -161,10 +168,22 @@ impl Catalogue {
         &mut self,
         id: VolumeId,
         change: impl FnOnce(&mut Volume),
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let mut volume = self.active(id)?;
         change(&mut volume);
         Ok(self.store(volume))
+    }
+
+    /// Changes each of the [selected](Self::select) volumes.
+    pub(super) fn update_each(
+        &mut self,
+        matches: impl Fn(&Volume) -> bool,
+        change: impl Fn(&mut Volume),
+    ) {
+        for mut volume in self.select(matches) {
+            change(&mut volume);
+            self.volumes.put(volume);
+        }
     }
 
     /// A peer. Every command that gives a node an engine, a relay or a disk looks it up here.

@@ -36,8 +36,7 @@ impl Catalogue {
     /// The number of the volume's current or last attachment, or zero if it has none.
     #[must_use]
     pub fn attachment_no(&self, volume: VolumeId) -> AttachmentNo {
-        self.attachment_generation(volume)
-            .map_or(AttachmentNo::ZERO, |attachment_generation| attachment_generation.number)
+        self.attachment_generation(volume).map_or(AttachmentNo::ZERO, |it| it.number)
     }
 
     /// The attachment number that was assigned last. A higher number comes from a newer catalogue.

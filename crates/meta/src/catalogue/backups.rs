@@ -19,8 +19,8 @@ pub use copies::COPY_LABEL;
 pub(super) use schedules::KEEP_MAX;
 pub use snapshots::BACKUP_LABEL;
 
-use super::{BackupTarget, Catalogue, IndexKey, Protection, TargetName, Volume};
-use crate::{CommandOutcome, Creation, Incarnation, Rejected, VolumeSource};
+use super::{BackupTarget, Catalogue, IndexKey, Protection, Schedules, TargetName, Volume};
+use crate::{CommandOutcome, CommandResult, Creation, Incarnation, Rejected, VolumeSource};
 use holdfast_types::VolumeId;
 use standbys::Promoted;
 
@@ -53,15 +53,19 @@ impl Volume {
 
     /// The targets that a schedule, a job, the protection or the inflow uses.
     pub(super) fn targets_in_use(&self) -> impl Iterator<Item = &TargetName> {
-        let schedules = self
-            .schedules
-            .backups
-            .values()
-            .chain(self.schedules.drills.values())
-            .map(|it| &it.target);
+        let Schedules { backups, drills, .. } = &self.schedules;
+        let schedules = backups.values().chain(drills.values()).map(|it| &it.target);
         let jobs = self.jobs.backups.iter().map(|it| &it.target);
         let protection = self.backups.protection.iter().map(|it| &it.target);
         schedules.chain(jobs).chain(protection).chain(self.stored_inflow().map(|it| &it.target))
+    }
+
+    /// Gives a volume without an engine a maintenance engine on its first member's node. This
+    /// avoids waiting for the repair controller, which moves the engine if that node is down.
+    pub(super) fn ensure_engine(&mut self) {
+        if self.attached.is_none() && self.maintenance_node.is_none() {
+            self.maintenance_node = self.lowest_stripe().set.members.first().map(|it| it.node);
+        }
     }
 
     /// Requests a new base backup, because the contents have changed in a way that the shipped log
@@ -99,10 +103,7 @@ impl Catalogue {
         self.volumes.find(IndexKey::Backups)
     }
 
-    pub(super) fn change_backups(
-        &mut self,
-        change: &BackupChange,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn change_backups(&mut self, change: &BackupChange) -> CommandResult {
         match change {
             BackupChange::PutTarget(name, target) => self.put_target(name, target),
             BackupChange::RemoveTarget(name) => self.remove_target(name),
@@ -138,7 +139,7 @@ impl Catalogue {
                 self.confirm_protection(*volume)
             }
             BackupChange::SetNeedsBase { volume, epoch, needs_base } => {
-                self.active(*volume)?.check_epoch(*epoch)?;
+                self.reported_by(*volume, *epoch)?;
                 let set = |it: &mut Protection| it.needs_base = *needs_base;
                 self.update(*volume, |it| it.backups.protection.iter_mut().for_each(set)).map(drop)
             }
@@ -184,11 +185,9 @@ impl Catalogue {
     }
 
     fn put_target(&mut self, name: &TargetName, target: &BackupTarget) -> Result<(), Rejected> {
-        let texts =
-            [&target.endpoint, &target.region, &target.ca_certificates].into_iter().flatten();
-        if texts.chain([&target.url]).map(String::len).sum::<usize>() + target.credentials.len()
-            > TARGET_BYTES_MAX
-        {
+        let BackupTarget { url, endpoint, region, ca_certificates, credentials, .. } = target;
+        let texts = [endpoint, region, ca_certificates].into_iter().flatten().chain([url]);
+        if texts.map(String::len).sum::<usize>() + credentials.len() > TARGET_BYTES_MAX {
             let kib = TARGET_BYTES_MAX >> 10;
             return Err(Rejected::Text(format!("a target's settings must not exceed {kib} KiB")));
         }
@@ -279,16 +278,5 @@ impl Catalogue {
         }
         self.store_ending_failures(volume);
         Ok(())
-    }
-}
-
-impl Volume {
-    /// Gives a volume without an engine a maintenance engine on its first member's node. This
-    /// avoids waiting for the repair controller, which moves the engine if that node is down.
-    pub(super) fn ensure_engine(&mut self) {
-        if self.attached.is_none() && self.maintenance_node.is_none() {
-            self.maintenance_node =
-                self.lowest_stripe().set.members.first().map(|member| member.node);
-        }
     }
 }

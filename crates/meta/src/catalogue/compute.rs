@@ -1,7 +1,7 @@
 //! Compute nodes, which use volumes and store none (ADR 0084).
 
 use super::{Catalogue, Node};
-use crate::{CommandOutcome, NodeSpec, Rejected};
+use crate::{CommandOutcome, CommandResult, NodeSpec, Rejected};
 use holdfast_trust::{Fingerprint, TrustStoreChange};
 use holdfast_types::NodeId;
 use serde::{Deserialize, Serialize};
@@ -61,10 +61,7 @@ impl Catalogue {
         self.node(node).is_some_and(|node| node.is_compute)
     }
 
-    pub(super) fn change_compute(
-        &mut self,
-        change: &ComputeChange,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn change_compute(&mut self, change: &ComputeChange) -> CommandResult {
         match change {
             ComputeChange::Register(node, key) => {
                 if self.node(node.id).is_some_and(|held| !held.is_compute) {

@@ -3,7 +3,7 @@
 use super::limits::{check_block, check_size, check_tags};
 use super::repair_state::check_numbers;
 use crate::{
-    BackupChange, Catalogue, Command, CommandOutcome, Inflow, InflowStage, NewVolume,
+    BackupChange, Catalogue, Command, CommandResult, Inflow, InflowStage, NewVolume,
     PlacementRules, ProvisioningChange, Rejected, ReplicaMember, ReplicaSet, RestorePoint,
     ScheduleKey, ScheduleSpec, SettingsPatch, Stripe, Tag, TargetName, Volume, VolumeSettings,
     VolumeSummary,
@@ -104,15 +104,14 @@ impl InitialSetting {
                 let changes = labels.into_iter().map(|(key, value)| (key, Some(value))).collect();
                 Command::LabelVolume { volume, changes }
             }
-            Self::Schedule(key, spec) => Command::Backup(BackupChange::PutSchedule {
-                volume: Some(volume),
-                key,
-                spec: Some(spec),
-            }),
-            Self::Protection(target, keep_s) => Command::Backup(BackupChange::Protect {
-                volume,
-                protection: Some((target, keep_s)),
-            }),
+            Self::Schedule(key, spec) => {
+                let (volume, spec) = (Some(volume), Some(spec));
+                Command::Backup(BackupChange::PutSchedule { volume, key, spec })
+            }
+            Self::Protection(target, keep_s) => {
+                let protection = Some((target, keep_s));
+                Command::Backup(BackupChange::Protect { volume, protection })
+            }
         }
     }
 }
@@ -172,10 +171,8 @@ impl Creation {
         self.degraded = members < replicas.into()
             || self.source != VolumeSource::Empty
             || self.volume.id.is_striped();
-        let held = VolumeSettings {
-            rules: self.rules.clone(),
-            ..VolumeSettings::new(replicas, Some(min_replicas))
-        };
+        let mut held = VolumeSettings::new(replicas, Some(min_replicas));
+        held.rules.clone_from(&self.rules);
         let patch = SettingsPatch::between(&held, settings);
         if patch != SettingsPatch::default() {
             // The labels come before the schedules, which they can select.
@@ -186,7 +183,7 @@ impl Creation {
 }
 
 impl Catalogue {
-    pub(super) fn create(&mut self, new: &Creation) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn create(&mut self, new: &Creation) -> CommandResult {
         let created = match new.source {
             VolumeSource::Clone(snapshot) => self.create_clone(snapshot, new.clone())?,
             _ => self.add_volume(new)?,
@@ -202,24 +199,18 @@ impl Catalogue {
     }
 
     /// Adds the volume's record with all its stripes, at generation 1 and epoch 0.
-    pub(super) fn add_volume(&mut self, new: &Creation) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn add_volume(&mut self, new: &Creation) -> CommandResult {
         let NewVolume { id, history, replicas, min_replicas, .. } = new.volume;
-        let mut volume = Volume {
-            wrapped_key: new.wrapped_key.clone(),
-            ..VolumeSummary::from(new.volume.clone()).into()
-        };
+        let mut volume = Volume::from(VolumeSummary::from(new.volume.clone()));
+        volume.wrapped_key.clone_from(&new.wrapped_key);
         volume.settings.rules.clone_from(&new.rules);
         if volume.id != id || id.stripes().len() != new.further.len() + 1 {
             return Err(Rejected::Members("each stripe must have its members".to_owned()));
         }
-        volume.stripes.extend(id.stripes().skip(1).zip(&new.further).map(|(id, members)| {
-            Stripe::new(
-                id,
-                history.on(id.place()),
-                ReplicaSet::first(members.clone()),
-                min_replicas,
-            )
-        }));
+        for (id, members) in id.stripes().skip(1).zip(&new.further) {
+            let set = ReplicaSet::first(members.clone());
+            volume.stripes.push(Stripe::new(id, history.on(id.place()), set, min_replicas));
+        }
         new.wrapped_key.as_deref().map(super::security::check_wrapped).transpose()?;
         check_tags(&new.rules.tags)?;
         if self.volume(id).is_some() {

@@ -113,17 +113,15 @@ impl Catalogue {
         if self.dropped.get(state.replica).is_none() && !self.has_returned(state.replica) {
             return Err(RetainReason::Unknown);
         }
+        let was_undeleted =
+            label.is_some_and(|it| has_missed_undelete(0, it.lineage.trash_version));
         match self.deleted_stripe(stripe) {
             Some(it) if it.predates(incarnation, state, label) => Err(RetainReason::NewerLabel),
             Some(_) => Ok(()),
             // The catalogue has known the volume, but not the state in which it was deleted. A node
             // records a gap before it unlists a replica that it keeps, and a purge may have missed
             // any undelete.
-            None if self.cluster.outdated_at == Incarnation::FIRST
-                && label.is_none_or(|it| !has_missed_undelete(0, it.lineage.trash_version)) =>
-            {
-                Ok(())
-            }
+            None if self.cluster.outdated_at == Incarnation::FIRST && !was_undeleted => Ok(()),
             None => Err(RetainReason::Unknown),
         }
     }

@@ -6,15 +6,11 @@
 //! copy at the old location.
 
 use super::{Catalogue, LifecyclePhase, ReplicaMember, Volume, limits::check_disk};
-use crate::{CommandOutcome, DiskSpec, Rejected, Stripe};
+use crate::{CommandOutcome, CommandResult, DiskSpec, Rejected, Stripe};
 use holdfast_types::{DiskId, NodeId};
 
 impl Catalogue {
-    pub(super) fn move_disk(
-        &mut self,
-        disk: &DiskSpec,
-        from: NodeId,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn move_disk(&mut self, disk: &DiskSpec, from: NodeId) -> CommandResult {
         check_disk(disk)?;
         self.known_node(disk.node)?;
         let part = self.known_part(disk.id)?;

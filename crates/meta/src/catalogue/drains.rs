@@ -1,7 +1,7 @@
 //! Draining disks, and moves of replicas between the disks of one node (ADR 0028).
 
 use super::{Catalogue, ReplicaMember};
-use crate::{CommandOutcome, FeatureLevel, Rejected};
+use crate::{CommandOutcome, CommandResult, FeatureLevel, Rejected};
 use holdfast_types::{DiskId, DriveId, Generation, StripeId};
 
 impl Catalogue {
@@ -17,19 +17,14 @@ impl Catalogue {
         self.feature_level() >= FeatureLevel::V3
     }
 
-    pub(super) fn drain_disk(
-        &mut self,
-        drive: DriveId,
-        draining: bool,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn drain_disk(&mut self, drive: DriveId, draining: bool) -> CommandResult {
         let was_draining =
             self.update_drive(drive, |it| std::mem::replace(&mut it.draining, draining))?;
         if was_draining && !draining {
             // Unfinished moves are cancelled; the repair controller then drops their learners.
             for mut volume in self.volumes_on_drive(drive).cloned().collect::<Vec<_>>() {
                 for stripe in &mut volume.stripes {
-                    for copy in stripe.set.members.iter().filter(|copy| copy.disk.drive() == drive)
-                    {
+                    for copy in stripe.set.members.iter().filter(|it| it.disk.drive() == drive) {
                         stripe.replica_moves.remove(&copy.replica);
                     }
                 }
@@ -44,11 +39,10 @@ impl Catalogue {
         stripe: StripeId,
         generation: Generation,
         member: ReplicaMember,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let (_, held) = self.active_stripe(stripe)?;
         let others = held.set.all().filter(|copy| copy.replica != member.replica);
-        let on_node: Vec<ReplicaMember> =
-            others.filter(|copy| copy.node == member.node).copied().collect();
+        let on_node = Vec::from_iter(others.filter(|copy| copy.node == member.node));
         let old = match on_node.as_slice() {
             [old] if old.disk != member.disk => old.replica,
             _ => {

@@ -1,6 +1,6 @@
 //! Epochs and attachment numbers after the recovery of a metadata group.
 
-use super::{Catalogue, Volume};
+use super::Catalogue;
 use holdfast_types::{AttachmentNo, Epoch};
 
 impl Catalogue {
@@ -11,9 +11,7 @@ impl Catalogue {
 
     /// Ensures that each volume's next epoch, and the next attachment number, exceed `floor`.
     pub(crate) fn raise_epochs(&mut self, floor: Epoch) {
-        for volume in self.select(|volume| volume.epoch < floor) {
-            self.volumes.put(Volume { epoch: floor, ..volume });
-        }
+        self.update_each(|volume| volume.epoch < floor, |volume| volume.epoch = floor);
         // If no attachment was numbered, no number can repeat.
         if self.last_attachment_no != AttachmentNo::ZERO {
             self.last_attachment_no = self.last_attachment_no.max(AttachmentNo::new(floor.get()));

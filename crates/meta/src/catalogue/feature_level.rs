@@ -1,7 +1,7 @@
 //! The catalogue's feature level (ADR 0046).
 
 use super::{Catalogue, Cluster, IndexKey, Node};
-use crate::{Drive, FeatureLevel};
+use crate::{Drive, FeatureLevel, PartRef};
 use holdfast_types::AttachmentNo;
 
 impl Catalogue {
@@ -23,15 +23,15 @@ impl Catalogue {
 
     /// Whether the catalogue holds state that the snapshot format of release 0.1 cannot store.
     fn has_level_2_state(&self) -> bool {
+        let registered = |drive: &Drive| {
+            drive.parts().map(PartRef::spec).fold(Drive::default(), Drive::with_spec)
+        };
         let Cluster { id, removed, .. } = self.cluster.as_ref();
         self.last_attachment_no != AttachmentNo::ZERO
             || self.dropped.len() > 0
             || self.volumes.find(IndexKey::Level2).next().is_some()
             || *self.cluster != Cluster { id: *id, removed: removed.clone(), ..Cluster::default() }
             || self.nodes().any(|node| *node != Node::from(node.spec()))
-            || self.drives().any(|drive| {
-                *drive
-                    != drive.parts().fold(Drive::default(), |plain, it| plain.with_spec(it.spec()))
-            })
+            || self.drives().any(|drive| *drive != registered(drive))
     }
 }

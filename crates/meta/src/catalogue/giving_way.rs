@@ -4,7 +4,7 @@
 //! therefore lack committed records, so the same entry records the end that a log must reach before an
 //! engine may start from it. The volume as a whole is purged only if no other replica can be whole.
 
-use super::limits::{DROPPED_MAX, check_capacity};
+use super::limits::check_dropped;
 use super::{Catalogue, Doubt, ReplicaState, repair_state::check_generation};
 use crate::repair_controller::trash::may_free_nothing;
 use crate::{FeatureLevel, Rejected, ReplicaMember, StripeRef, Volume};
@@ -119,11 +119,8 @@ impl Catalogue {
         }
         let (version, epoch) = (volume.trash_version, volume.epoch);
         let surrender = Surrender { volume: volume.id, version, epoch, drive, stripes };
-        Some(if is_proven {
-            Concession::SpareCopy(surrender)
-        } else {
-            Concession::UnprovenCopy(surrender)
-        })
+        let concession = if is_proven { Concession::SpareCopy } else { Concession::UnprovenCopy };
+        Some(concession(surrender))
     }
 
     /// The lowest log end that is known to cover every committed record of `stripe`.
@@ -161,18 +158,11 @@ impl Catalogue {
             let found = volume.stripe(id).ok_or(Rejected::NoVolume(volume.id))?;
             let (wanted, mut stripe) = (found.wanted_replicas(), found.get().clone());
             check_generation(&stripe.set, generation)?;
-            check_capacity(
-                self.dropped.len(),
-                DROPPED_MAX,
-                "replicas whose deletion is unconfirmed",
-            )?;
+            check_dropped(self.dropped.len())?;
             let set = &mut stripe.set;
             let is_here = |copy: &mut ReplicaMember| copy.disk.drive() == drive;
-            let gone: Vec<_> = set
-                .members
-                .extract_if(.., is_here)
-                .chain(set.learners.extract_if(.., is_here))
-                .collect();
+            let mut gone: Vec<_> = set.members.extract_if(.., is_here).collect();
+            gone.extend(set.learners.extract_if(.., is_here));
             if set.members.is_empty() {
                 return Err(Rejected::Members("a volume must keep at least one member".to_owned()));
             }
@@ -205,8 +195,6 @@ fn log_end(state: &ReplicaState) -> (Epoch, Lsn) {
 
 /// Whether an engine could start from this replica alone, once `end` is recorded.
 fn is_whole(stripe: StripeRef<'_>, state: &ReplicaState, (epoch, lsn): (Epoch, Lsn)) -> bool {
-    state.intact
-        && state.history == stripe.history
-        && state.last_epoch >= epoch
-        && state.last >= lsn
+    let reaches_end = state.last_epoch >= epoch && state.last >= lsn;
+    state.intact && state.history == stripe.history && reaches_end
 }

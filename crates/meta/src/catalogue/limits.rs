@@ -18,7 +18,7 @@ pub const MEMBERS_MAX: usize = 7;
 /// The maximum number of voters and learners, which allows one replacement for each voter.
 pub(crate) const COPIES_MAX: usize = 2 * MEMBERS_MAX;
 /// The maximum number of dropped replicas whose deletion is unconfirmed.
-pub(super) const DROPPED_MAX: usize = VOLUMES_MAX;
+const DROPPED_MAX: usize = VOLUMES_MAX;
 /// The size to which users may grow the records. It is half of a Raft snapshot's limit.
 /// The other half is for grants, cached results, and the changes that repair and failover need.
 const STORED_BYTES_MAX: usize = crate::raft::snapshot::BODY_BYTES_MAX / 2;
@@ -48,6 +48,7 @@ impl Catalogue {
 
     /// Refuses a user's `command` if its result, `next`, has grown beyond [`STORED_BYTES_MAX`].
     pub(super) fn check_growth(&self, command: &Command, next: &Self) -> Result<(), Rejected> {
+        use crate::BackupChange::{CreateFrom, PutSchedule, SetSchedule};
         if let Command::If { command, .. } = command {
             return self.check_growth(command, next);
         }
@@ -70,11 +71,7 @@ impl Catalogue {
                 | Command::LabelVolume { .. }
                 | Command::ChangeSettings { .. }
                 | Command::Provisioning(_)
-                | Command::Backup(
-                    crate::BackupChange::CreateFrom { .. }
-                        | crate::BackupChange::SetSchedule { .. }
-                        | crate::BackupChange::PutSchedule { .. }
-                )
+                | Command::Backup(CreateFrom { .. } | SetSchedule { .. } | PutSchedule { .. })
                 | Command::Reserve { .. }
                 | Command::ReserveIfUnchanged { .. }
                 | Command::Relay { .. }
@@ -137,12 +134,9 @@ pub(super) fn check_node(node: &NodeSpec) -> Result<(), Rejected> {
             node.zone
         )));
     }
-    for address in [&node.peer, &node.api, &node.nbd] {
-        if address.len() > ADDRESS_BYTES_MAX {
-            return Err(Rejected::Text(format!(
-                "an address must not exceed {ADDRESS_BYTES_MAX} bytes"
-            )));
-        }
+    if [&node.peer, &node.api, &node.nbd].iter().any(|it| it.len() > ADDRESS_BYTES_MAX) {
+        let cause = format!("an address must not exceed {ADDRESS_BYTES_MAX} bytes");
+        return Err(Rejected::Text(cause));
     }
     Ok(())
 }
@@ -170,6 +164,11 @@ pub(super) fn check_limits(limits: FillLimits) -> Result<(), Rejected> {
              nearly full; got {nearly_full} and {full}"
         ))),
     }
+}
+
+/// Checks that the catalogue can list one more dropped replica than `held`.
+pub(super) fn check_dropped(held: usize) -> Result<(), Rejected> {
+    check_capacity(held, DROPPED_MAX, "replicas whose deletion is unconfirmed")
 }
 
 pub(super) fn check_capacity(held: usize, most: usize, what: &str) -> Result<(), Rejected> {

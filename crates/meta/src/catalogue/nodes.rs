@@ -2,7 +2,7 @@
 
 use super::limits::{DISKS_MAX, NODES_MAX, REMOVED_MAX, check_capacity, check_disk, check_node};
 use super::{Catalogue, LifecyclePhase, Node, ReplicaMember, Volume};
-use crate::{CommandOutcome, DiskSpec, Drive, NodeSpec, Rejected, Stripe};
+use crate::{CommandOutcome, CommandResult, DiskSpec, Drive, NodeSpec, Rejected, Stripe};
 use holdfast_types::{ClusterId, DriveId, NodeId};
 
 /// The maximum number of volumes that a rejection lists.
@@ -14,7 +14,7 @@ pub(super) fn lost_name(node: NodeId) -> String {
 }
 
 impl Catalogue {
-    pub(super) fn init_cluster(&mut self, cluster: ClusterId) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn init_cluster(&mut self, cluster: ClusterId) -> CommandResult {
         match self.cluster() {
             Some(held) if held != cluster => Err(Rejected::Cluster(held)),
             Some(_) => Ok(CommandOutcome::Cluster(cluster)),
@@ -28,11 +28,7 @@ impl Catalogue {
         }
     }
 
-    pub(super) fn put_node(
-        &mut self,
-        node: &NodeSpec,
-        is_compute: bool,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn put_node(&mut self, node: &NodeSpec, is_compute: bool) -> CommandResult {
         if !self.trust_store().admits(node.id) {
             return Err(Rejected::NoKey);
         }
@@ -72,16 +68,10 @@ impl Catalogue {
         Ok(CommandOutcome::Node(node.clone()))
     }
 
-    pub(super) fn remove_node(
-        &mut self,
-        node: NodeId,
-        force: bool,
-    ) -> Result<CommandOutcome, Rejected> {
-        if self.node(node).is_none() {
-            return Ok(CommandOutcome::Gone);
-        }
-        if let Some(restricted) = self.node(node).filter(|it| it.is_restricted()).cloned() {
-            return self.remove_restricted(&restricted, force);
+    pub(super) fn remove_node(&mut self, node: NodeId, force: bool) -> CommandResult {
+        let Some(held) = self.node(node).cloned() else { return Ok(CommandOutcome::Gone) };
+        if held.is_restricted() {
+            return self.remove_restricted(&held, force);
         }
         let holds = |volume: &&Volume| {
             volume.attached.is_some_and(|at| at.node == node)
@@ -93,15 +83,12 @@ impl Catalogue {
         let on_node = |member: &ReplicaMember| member.node == node;
         self.check_unused(on_node, force)?;
         self.abandon_replicas(on_node);
-        let disks: Vec<DriveId> =
-            self.drives().filter(|drive| drive.node == node).map(|drive| drive.id).collect();
-        disks.into_iter().for_each(|drive| self.forget_drive(drive));
+        let drives = self.drives().filter(|drive| drive.node == node).map(|drive| drive.id);
+        Vec::from_iter(drives).into_iter().for_each(|drive| self.forget_drive(drive));
         self.nodes.remove(node);
         self.node_progress.remove(node);
         for mut volume in self.volumes_on(node).cloned().collect::<Vec<_>>() {
-            volume.maintenance_node.take_if(|at| *at == node);
-            volume.engine_move.take_if(|to| *to == node);
-            volume.set_relay(node, false);
+            volume.leave(node);
             self.volumes.put(volume);
         }
         let cluster = self.cluster_mut();
@@ -113,7 +100,7 @@ impl Catalogue {
         Ok(CommandOutcome::Gone)
     }
 
-    pub(super) fn forget_node(&mut self, node: NodeId) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn forget_node(&mut self, node: NodeId) -> CommandResult {
         if self.node(node).is_some() {
             // Nobody can query a restricted node, so the proposer cannot know that it is down.
             self.known_node(node)?;
@@ -128,7 +115,7 @@ impl Catalogue {
         self.cluster.removed.iter().map(|id| (*id, self.cluster.forgotten.contains(id)))
     }
 
-    pub(super) fn put_disk(&mut self, disk: &DiskSpec) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn put_disk(&mut self, disk: &DiskSpec) -> CommandResult {
         check_disk(disk)?;
         if self.known_node(disk.node)?.is_compute {
             return Err(Rejected::Text("a compute node cannot have disks".to_owned()));
@@ -148,7 +135,7 @@ impl Catalogue {
         Ok(CommandOutcome::Disk(disk.clone()))
     }
 
-    pub(super) fn remove_disk(&mut self, drive: DriveId) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn remove_disk(&mut self, drive: DriveId) -> CommandResult {
         let on_disk = |member: &ReplicaMember| member.disk.drive() == drive;
         self.check_unused(on_disk, true)?;
         self.abandon_replicas(on_disk);
@@ -159,12 +146,9 @@ impl Catalogue {
     fn forget_drive(&mut self, drive: DriveId) {
         self.drives.remove(drive);
         let moves_there = |it: &Stripe| it.replica_moves.values().any(|to| to.drive() == drive);
-        for mut volume in self.select(|volume| volume.stripes.iter().any(moves_there)) {
-            for stripe in &mut volume.stripes {
-                stripe.replica_moves.retain(|_, to| to.drive() != drive);
-            }
-            self.volumes.put(volume);
-        }
+        let cancel = |it: &mut Stripe| it.replica_moves.retain(|_, to| to.drive() != drive);
+        let is_affected = |volume: &Volume| volume.stripes.iter().any(moves_there);
+        self.update_each(is_affected, |volume| volume.stripes.iter_mut().for_each(cancel));
     }
 
     /// Fails if `on` selects a voter of an active volume or, unless `voters_only` is set, any
@@ -178,7 +162,7 @@ impl Catalogue {
             let has_voter = volume.phase == LifecyclePhase::Active && volume.voters().any(&on);
             has_voter || (!voters_only && volume.copies().any(&on))
         });
-        let names: Vec<_> = held.map(crate::Volume::described_name).take(NAMED_MAX + 1).collect();
+        let names: Vec<_> = held.map(Volume::described_name).take(NAMED_MAX + 1).collect();
         match names.as_slice() {
             [] => Ok(()),
             few if few.len() <= NAMED_MAX => Err(Rejected::HoldsReplicas(few.join(", "))),

@@ -104,10 +104,7 @@ impl Catalogue {
         // The lost changes may include an adoption.
         self.unlisted_replicas = std::sync::Arc::default();
         self.recover_schedules(gap);
-        for mut volume in self.select(Volume::is_in_trash) {
-            volume.hold_in_trash();
-            self.volumes.put(volume);
-        }
+        self.update_each(Volume::is_in_trash, Volume::hold_in_trash);
         // The deletion of a snapshot changes no label, so any volume may have lost one.
         for volume in self.select(|it| it.phase == LifecyclePhase::Active) {
             if self.snapshots_of(volume.id).next().is_some() {

@@ -6,7 +6,7 @@
 use super::limits::{check_limits, check_tags};
 use super::repair_state::check_generation;
 use super::{Catalogue, IndexKey, ReplicaMember, SchedulingState};
-use crate::{CommandOutcome, Rejected, Tags};
+use crate::{CommandOutcome, CommandResult, Rejected, Tags};
 use holdfast_types::{DiskId, DriveId, Generation, NodeId, ReplicaId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -165,7 +165,7 @@ impl Catalogue {
         &mut self,
         owner: TagOwner,
         change: impl Fn(&mut Tags, &mut Tags) -> Result<(), Rejected>,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         match owner {
             TagOwner::Node(id) => {
                 self.update_node(id, |it| change(&mut it.configured_tags, &mut it.added_tags))??;
@@ -177,11 +177,7 @@ impl Catalogue {
         Ok(CommandOutcome::Done)
     }
 
-    pub(super) fn declare_tags(
-        &mut self,
-        owner: TagOwner,
-        tags: &Tags,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn declare_tags(&mut self, owner: TagOwner, tags: &Tags) -> CommandResult {
         self.update_tags(owner, |configured, _| {
             configured.clone_from(tags);
             check_tags(configured)
@@ -193,7 +189,7 @@ impl Catalogue {
         owner: TagOwner,
         add: &Tags,
         remove: &Tags,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         self.update_tags(owner, |configured, added| {
             if let Some(tag) = remove.intersection(configured).next() {
                 return Err(Rejected::Text(format!(
@@ -211,7 +207,7 @@ impl Catalogue {
         generation: Generation,
         replica: ReplicaId,
         to: DiskId,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let node = self.known_part(to)?.drive.node;
         let (volume, mut held) = self.active_stripe(stripe)?;
         let Some(copy) = held.set.all().find(|copy| copy.replica == replica).copied() else {
@@ -234,17 +230,13 @@ impl Catalogue {
         &mut self,
         drive: DriveId,
         limits: Option<FillLimits>,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         self.update_drive(drive, |held| held.fill_limits = limits)?;
         limits.map(check_limits).transpose()?;
         Ok(CommandOutcome::Done)
     }
 
-    pub(super) fn note_fullness(
-        &mut self,
-        disk: DiskId,
-        fullness: Fullness,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn note_fullness(&mut self, disk: DiskId, fullness: Fullness) -> CommandResult {
         let mut drive = self.known_part(disk)?.drive.clone();
         drive.parts.iter_mut().filter(|it| it.id == disk).for_each(|it| it.fullness = fullness);
         self.drives.put(drive.id, drive);
@@ -255,7 +247,7 @@ impl Catalogue {
         &mut self,
         volume: Option<VolumeId>,
         wanted: bool,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let held = &mut self.cluster_mut().rebalance;
         match (volume, wanted) {
             (None, true) => held.all = true,

@@ -5,7 +5,7 @@
 //! regardless of its precondition.
 
 use super::{Catalogue, LifecyclePhase, Volume};
-use crate::{Access, Command, CommandOutcome, Rejected};
+use crate::{Access, Command, CommandOutcome, CommandResult, Rejected};
 use holdfast_types::{AttachmentNo, Epoch, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
@@ -50,10 +50,7 @@ impl Catalogue {
     #[must_use]
     pub fn attached_node(&self, volume: &Volume) -> Option<NodeId> {
         let at = volume.attached?.node;
-        Some(
-            self.attachment_generation(volume.id)
-                .map_or(at, |attachment_generation| attachment_generation.node),
-        )
+        Some(self.attachment_generation(volume.id).map_or(at, |it| it.node))
     }
 
     /// Executes a [`Command::If`].
@@ -62,7 +59,7 @@ impl Catalogue {
         volume: VolumeId,
         expected: &Precondition,
         command: &Command,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let is_gone =
             self.addressable(volume).is_none_or(|it| it.phase == LifecyclePhase::Deleting);
         if is_gone && *command == (Command::DeleteVolume { volume }) {
@@ -72,21 +69,15 @@ impl Catalogue {
         if self.is_in_effect(&held, expected, command) {
             return Ok(CommandOutcome::Volume(held.summary()));
         }
-        match self.compare(&held, expected) {
-            Ok(()) => self.dispatch(command),
-            // Released nodes refuse these even if they would change nothing, and all nodes must
-            // give the same answer.
-            Err(failed)
-                if matches!(command, Command::Attach { .. } | Command::DeleteVolume { .. }) =>
-            {
-                Err(failed)
-            }
-            // Any other command is in effect if executing it changes nothing.
-            Err(failed) => {
-                let mut trial = self.clone();
-                trial.dispatch(command).ok().filter(|_| trial == *self).ok_or(failed)
-            }
+        let Err(failed) = self.compare(&held, expected) else { return self.dispatch(command) };
+        // Released nodes refuse these even if they would change nothing, and all nodes must give the
+        // same answer.
+        if matches!(command, Command::Attach { .. } | Command::DeleteVolume { .. }) {
+            return Err(failed);
         }
+        // Any other command is in effect if executing it changes nothing.
+        let mut trial = self.clone();
+        trial.dispatch(command).ok().filter(|_| trial == *self).ok_or(failed)
     }
 
     /// Whether the volume is as `command` asks, although executing it again could change more. An
@@ -96,20 +87,21 @@ impl Catalogue {
             self.is_shared(held.id) == shared
                 && held.attached.is_some_and(|at| at.read_only == read_only)
         };
+        let is_user = |node| self.users(held).contains_key(&node);
         match *command {
-            Command::Attach { node, access: Access::Exclusive { read_only }, .. } => {
-                is(false, read_only) && held.attachment_generation.is_some_and(|it| it.node == node)
-            }
-            Command::Attach { node, access: Access::Shared { read_only }, .. } => {
-                is(true, read_only) && self.users(held).contains_key(&node)
-            }
-            Command::Attach {
-                node, access: Access::Restricted { shared, read_only, .. }, ..
-            } => is(shared, read_only) && held.restricted_users.contains(&node),
-            Command::Attach { node, access: Access::NvmePath, .. } => {
-                held.serving_nodes().any(|it| it == node)
-            }
-            Command::Release { node, .. } => !self.users(held).contains_key(&node),
+            Command::Attach { node, access, .. } => match access {
+                Access::Exclusive { read_only } => {
+                    is(false, read_only)
+                        && held.attachment_generation.is_some_and(|it| it.node == node)
+                }
+                Access::Shared { read_only } => is(true, read_only) && is_user(node),
+                Access::Restricted { shared, read_only, .. } => {
+                    is(shared, read_only) && held.restricted_users.contains(&node)
+                }
+                Access::NvmePath => held.serving_nodes().any(|it| it == node),
+                Access::Unnumbered { .. } | Access::Reader => false,
+            },
+            Command::Release { node, .. } => !is_user(node),
             // An attachment with a lower number has ended permanently, so its detach is complete.
             Command::Detach { .. } => {
                 let now = self.attachment_no(held.id);

@@ -5,7 +5,7 @@
 //! their volumes or nodes.
 
 use super::{Catalogue, LifecyclePhase, NewerReplica};
-use crate::{CommandOutcome, Incarnation, Rejected, Stripe, StripeRef, record::fields};
+use crate::{CommandOutcome, CommandResult, Incarnation, Stripe, StripeRef, record::fields};
 use holdfast_types::{
     Epoch, EpochSpan, Generation, HistoryId, Lsn, NodeId, ProgressBounds, ProgressReport,
     ReplicaId, StripeId, VolumeId,
@@ -264,10 +264,7 @@ impl Catalogue {
         }
     }
 
-    pub(super) fn change_progress(
-        &mut self,
-        change: &ProgressChange,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn change_progress(&mut self, change: &ProgressChange) -> CommandResult {
         match change {
             ProgressChange::Record { node, log_index, reports } => {
                 if self.node(*node).is_some_and(|it| !it.is_compute) {

@@ -1,7 +1,9 @@
 //! Spread groups, reserved space and the limit on overcommitment (ADR 0111).
 
 use super::{Catalogue, IndexKey};
-use crate::{CommandOutcome, Drive, LifecyclePhase, Rejected, StripeRef, Tag, Volume};
+use crate::{
+    CommandOutcome, CommandResult, Drive, LifecyclePhase, Rejected, StripeRef, Tag, Volume,
+};
 use holdfast_types::{DiskId, DriveId, NodeId, VolumeId, size};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
@@ -99,11 +101,8 @@ impl Catalogue {
     #[must_use]
     pub fn provisionable_bytes(&self, drive: &Drive) -> Option<u64> {
         let limit = u128::from(drive.capacity_bytes) * u128::from(self.overcommit_percent()?) / 100;
-        Some(
-            u64::try_from(limit)
-                .unwrap_or(u64::MAX)
-                .saturating_sub(self.provisioned_bytes(drive.id)),
-        )
+        let limit = u64::try_from(limit).unwrap_or(u64::MAX);
+        Some(limit.saturating_sub(self.provisioned_bytes(drive.id)))
     }
 
     /// Checks that each replica of `volume` may add `bytes` to what its drive has provisioned.
@@ -129,10 +128,7 @@ impl Catalogue {
         Ok(())
     }
 
-    pub(super) fn change_provisioning(
-        &mut self,
-        change: &ProvisioningChange,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn change_provisioning(&mut self, change: &ProvisioningChange) -> CommandResult {
         match change {
             ProvisioningChange::SpreadGroup(id, name) => {
                 self.set(*id, |it| it.spread_group = Some(name.clone()))

@@ -5,10 +5,8 @@
 //! are deleted once the new history is on disk. Until then no engine contacts them, and they would
 //! reject the new history.
 
-use super::{
-    Catalogue, ReplicaMember, ReplicaSet, Volume, limits::DROPPED_MAX, limits::check_capacity,
-};
-use crate::{Command, CommandOutcome, LabelReport, Rejected, ReplicaLabel, Stripe};
+use super::{Catalogue, ReplicaMember, ReplicaSet, Volume, limits::check_dropped};
+use crate::{Command, CommandResult, LabelReport, Rejected, ReplicaLabel, Stripe};
 use holdfast_types::{
     Epoch, Generation, HistoryId, ReplicaId, StripeId,
     mutant::{self, Mutant},
@@ -64,9 +62,8 @@ impl Catalogue {
             later.set.learners.push(member);
             let (history, promised) = (held.history, Epoch::ZERO);
             volume.put_stripe(later);
-            let replica_label = volume
-                .stripe(stripe)
-                .and_then(|it| ReplicaLabel::of(self, it, unconfirmed.incarnation));
+            let label = |it| ReplicaLabel::of(self, it, unconfirmed.incarnation);
+            let replica_label = volume.stripe(stripe).and_then(label);
             let report =
                 LabelReport { stripe, replica, history, promised, blocks: 0, replica_label };
             return Ok(vec![Command::ReportReplicas { disk, replicas: vec![report] }]);
@@ -96,7 +93,7 @@ impl Catalogue {
         generation: Generation,
         replica: ReplicaId,
         history: HistoryId,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let (mut volume, mut held) = self.active_stripe(stripe)?;
         if held.history == history {
             // This is a retry, because history ids are random and never reused.
@@ -115,10 +112,8 @@ impl Catalogue {
             return Err(Rejected::Members(cause.to_owned()));
         }
         let lost: Vec<_> = held.set.all().filter(|copy| copy.replica != replica).copied().collect();
-        let room_for = (self.dropped.len() + lost.len()).saturating_sub(1);
-        check_capacity(room_for, DROPPED_MAX, "replicas whose deletion is unconfirmed")?;
+        check_dropped((self.dropped.len() + lost.len()).saturating_sub(1))?;
         held.history = history;
-
         let generation = generation.next();
         let (learners, lost) = match mutant::active(Mutant::OldHistoryLetIn) {
             true => (lost, Vec::new()),

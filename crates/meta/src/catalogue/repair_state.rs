@@ -5,9 +5,9 @@
 //! through [`Command::ChangeSet`](crate::Command::ChangeSet), which the engine proposes because it
 //! knows each replica's progress.
 
-use super::limits::{COPIES_MAX, DROPPED_MAX, MEMBERS_MAX, check_capacity};
+use super::limits::{COPIES_MAX, MEMBERS_MAX, check_capacity, check_dropped};
 use super::{Catalogue, ReplicaMember, ReplicaSet, Volume};
-use crate::{CommandOutcome, Rejected, SnapshotRejection, record::fields};
+use crate::{CommandOutcome, CommandResult, Rejected, SnapshotRejection, record::fields};
 use holdfast_types::{
     DiskId, Epoch, Generation, NodeId, ReplicaId, StripeId, VolumeId,
     mutant::{self, Mutant},
@@ -101,7 +101,7 @@ impl Catalogue {
         generation: Generation,
         member: ReplicaMember,
         replaces: Option<ReplicaId>,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let no = |cause: &str| Err(Rejected::Members(cause.to_owned()));
         self.check_location(&member)?;
         self.require_confirmed(stripe.volume())?;
@@ -118,11 +118,8 @@ impl Catalogue {
         if is_crowded && !mutant::active(Mutant::OvertakenPlanAccepted) {
             return no("each member must be on a different node");
         }
-        check_capacity(
-            held.set.all().count(),
-            COPIES_MAX,
-            "replicas per volume, including learners",
-        )?;
+        let copies = held.set.all().count();
+        check_capacity(copies, COPIES_MAX, "replicas per volume, including learners")?;
         held.set.learners.push(ReplicaMember { ready: false, ..member });
         held.set.generation = held.set.generation.next();
         held.replica_moves.extend(replaces.map(|old| (old, member.disk)));
@@ -134,7 +131,7 @@ impl Catalogue {
         stripe: StripeId,
         generation: Generation,
         replica: ReplicaId,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         self.require_confirmed(stripe.volume())?;
         let (volume, mut held) = self.active_stripe(stripe)?;
         let voter_index = held.set.members.iter().position(|copy| copy.replica == replica);
@@ -150,7 +147,7 @@ impl Catalogue {
             };
         };
         check_generation(&held.set, generation)?;
-        check_capacity(self.dropped.len(), DROPPED_MAX, "replicas whose deletion is unconfirmed")?;
+        check_dropped(self.dropped.len())?;
         self.mark_dropped(stripe, [held.set.learners.remove(at)]);
         held.set.generation = held.set.generation.next();
         held.replica_moves.remove(&replica);
@@ -162,17 +159,15 @@ impl Catalogue {
         volume: VolumeId,
         epoch: Epoch,
         node: Option<NodeId>,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         node.map(|node| self.known_node(node)).transpose()?;
         let mut held = self.active(volume)?;
         if let Some(attached) = held.attached {
             return Err(Rejected::Attached(attached.node));
         }
         held.check_epoch(epoch)?;
-        if node.is_none()
-            && held.lowest_stripe().unconfirmed.is_none()
-            && self.has_engine_work(&held)
-        {
+        let is_needed = held.lowest_stripe().unconfirmed.is_none() && self.has_engine_work(&held);
+        if node.is_none() && is_needed {
             return Err(SnapshotRejection::Busy(held.name).into());
         }
         held.maintenance_node = node;
@@ -183,7 +178,7 @@ impl Catalogue {
         &mut self,
         node: NodeId,
         state: SchedulingState,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         self.update_node(node, |held| held.scheduling_state = state)?;
         Ok(CommandOutcome::Node(self.known_node(node)?.spec()))
     }

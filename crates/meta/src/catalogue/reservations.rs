@@ -6,7 +6,7 @@
 //! its epoch grant, and confirms them again.
 
 use super::Catalogue;
-use crate::{CommandOutcome, Rejected};
+use crate::{CommandOutcome, CommandResult, Rejected};
 use holdfast_types::{
     Epoch, VolumeId,
     reservations::{InitiatorNexus, ReservationChange, ReservationError, Reservations},
@@ -52,7 +52,7 @@ impl Catalogue {
         by: &InitiatorNexus,
         change: &ReservationChange,
         expected: Option<&Reservations>,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         if by.initiator.len() > INITIATOR_BYTES_MAX {
             let cause = format!("an initiator name must not exceed {INITIATOR_BYTES_MAX} bytes");
             return Err(Rejected::Text(cause));
@@ -71,14 +71,8 @@ impl Catalogue {
         Ok(CommandOutcome::Reserved { fence })
     }
 
-    pub(super) fn enforce(
-        &mut self,
-        volume: VolumeId,
-        epoch: Epoch,
-        fence: u64,
-    ) -> Result<CommandOutcome, Rejected> {
-        let mut held = self.active(volume)?;
-        held.check_epoch(epoch)?;
+    pub(super) fn enforce(&mut self, volume: VolumeId, epoch: Epoch, fence: u64) -> CommandResult {
+        let mut held = self.reported_by(volume, epoch)?;
         if let Some(VolumeReservations { table, enforced }) = &mut held.reservations {
             let before = enforced.filter(|(by, _)| *by == epoch).map_or(0, |(_, up_to)| up_to);
             // An engine cannot have enforced a fence that the catalogue has not reached.

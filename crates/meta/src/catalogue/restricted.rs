@@ -2,7 +2,7 @@
 
 use super::limits::{NODES_MAX, check_capacity, check_node};
 use super::{Attachment, Catalogue, Node, Volume};
-use crate::{CommandOutcome, Rejected};
+use crate::{CommandOutcome, CommandResult, Rejected};
 use holdfast_trust::{Fingerprint, TrustStoreChange};
 use holdfast_types::{AttachmentNo, NodeId, VolumeId};
 
@@ -62,10 +62,8 @@ impl Catalogue {
     pub fn engine_refuge(&self, volume: &Volume, from: NodeId) -> Option<NodeId> {
         let users = self.users(volume).into_keys().filter(|it| !self.is_restricted(*it));
         let present = volume.attached.map(|at| at.node);
-        let mut nodes = users.chain(present).chain(self.next_engine_node(volume, |_| true));
-        nodes
-            .find(|it| *it != from)
-            .or_else(|| self.storage_nodes().map(|it| it.id).find(|it| *it != from))
+        let preferred = users.chain(present).chain(self.next_engine_node(volume, |_| true));
+        preferred.chain(self.storage_nodes().map(|it| it.id)).find(|it| *it != from)
     }
 
     pub(super) fn join_restricted(
@@ -74,7 +72,7 @@ impl Catalogue {
         name: &str,
         key: Fingerprint,
         token: Fingerprint,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         // A removal may have revoked the token since the proposer checked it.
         if self.grants().of_restricted(token, name).is_none() {
             return Err(Rejected::Security("the token was revoked".to_owned()));
@@ -112,7 +110,7 @@ impl Catalogue {
         id: NodeId,
         from: Fingerprint,
         to: Fingerprint,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let node = self.node(id).cloned().ok_or(Rejected::NoNode(id))?;
         if ![Some(from), Some(to)].contains(&node.restricted_key) {
             return Err(Rejected::Security("the node's key was replaced".to_owned()));
@@ -146,9 +144,7 @@ impl Catalogue {
                 volume.engine_move = None;
                 volume.relays.remove(&to);
             }
-            volume.maintenance_node.take_if(|at| *at == node);
-            volume.engine_move.take_if(|to| *to == node);
-            volume.set_relay(node, false);
+            volume.leave(node);
             self.volumes.put(volume);
         }
         Ok(())
@@ -172,11 +168,7 @@ impl Catalogue {
     }
 
     /// Removes a restricted node. With `force`, this ends its attachments first.
-    pub(super) fn remove_restricted(
-        &mut self,
-        node: &Node,
-        force: bool,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn remove_restricted(&mut self, node: &Node, force: bool) -> CommandResult {
         for volume in self.select(|it| it.restricted_users.contains(&node.id)) {
             if !force {
                 return Err(Rejected::HoldsAttachment(volume.name));
@@ -199,14 +191,15 @@ impl Catalogue {
         node: NodeId,
         engine: Attachment,
         shared: bool,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         if !self.is_restricted(node) {
             return Err(Rejected::NoNode(node));
         }
-        match self.active(volume)?.attached.filter(|_| shared) {
+        let held = self.active(volume)?;
+        match held.attached.filter(|_| shared) {
             None => _ = self.attach_for(node, volume, engine, true)?,
             Some(at) if self.is_shared(volume) && at.read_only == engine.read_only => {}
-            Some(at) => return Err(Rejected::Attached(self.active(volume)?.reported_node(at))),
+            Some(at) => return Err(Rejected::Attached(held.reported_node(at))),
         }
         let number = shared.then(|| self.next_attachment_no());
         self.update(volume, |held| {

@@ -6,7 +6,7 @@
 //! relay. A new attachment removes all relays.
 
 use super::{Attachment, Catalogue, Volume};
-use crate::{CommandOutcome, Rejected};
+use crate::{CommandResult, Rejected};
 use holdfast_types::{Epoch, NodeId, VolumeId};
 
 impl Volume {
@@ -23,6 +23,13 @@ impl Volume {
             self.readers.remove(&node);
             self.nvme_paths.remove(&node);
         }
+    }
+
+    /// Ends the maintenance attachment, the engine move and the relay that involve `node`.
+    pub(super) fn leave(&mut self, node: NodeId) {
+        self.maintenance_node.take_if(|at| *at == node);
+        self.engine_move.take_if(|to| *to == node);
+        self.set_relay(node, false);
     }
 
     fn attachment(&self) -> Result<Attachment, Rejected> {
@@ -52,25 +59,17 @@ impl Catalogue {
         able: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
         let home = volume.attached.map(|attached| attached.node);
-        let engines = |node: NodeId| self.stripe_engine_count(node);
         let copies = || volume.voters().map(|copy| copy.node);
         let rank = |node: &NodeId| {
             let relays = self.relays(volume.id).any(|relay| relay == *node);
-            (
-                !relays,
-                std::cmp::Reverse(copies().filter(|copy| copy == node).count()),
-                engines(*node),
-            )
+            let held = copies().filter(|copy| copy == node).count();
+            (!relays, std::cmp::Reverse(held), self.stripe_engine_count(*node))
         };
         let others = copies().chain(self.relays(volume.id)).filter(|node| Some(*node) != home);
         others.filter(|node| able(*node)).min_by_key(rank)
     }
 
-    pub(super) fn move_engine(
-        &mut self,
-        volume: VolumeId,
-        to: NodeId,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn move_engine(&mut self, volume: VolumeId, to: NodeId) -> CommandResult {
         self.known_node(to)?;
         let mut held = self.active(volume)?;
         held.engine_move = (held.attachment()?.node != to).then_some(to);
@@ -82,7 +81,7 @@ impl Catalogue {
         volume: VolumeId,
         epoch: Epoch,
         to: NodeId,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let mut held = self.active(volume)?;
         let Attachment { node: from, read_only } = held.attachment()?;
         held.check_epoch(epoch)?;
@@ -106,7 +105,7 @@ impl Catalogue {
         volume: VolumeId,
         node: NodeId,
         relays: bool,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         if relays {
             self.known_node(node)?;
         }
@@ -121,11 +120,7 @@ impl Catalogue {
         Ok(self.store(held))
     }
 
-    pub(super) fn attach_reader(
-        &mut self,
-        volume: VolumeId,
-        node: NodeId,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn attach_reader(&mut self, volume: VolumeId, node: NodeId) -> CommandResult {
         let held = self.active(volume)?;
         if self.users(&held).contains_key(&node) {
             return Err(Rejected::Attached(node));

@@ -12,9 +12,7 @@ pub use model::{ScheduleAction, ScheduleKey, ScheduleOptions, ScheduleSpec, Sche
 pub use recovery::RECOVERED_LABEL;
 
 use super::snapshots::check_schedule;
-use crate::{
-    BackupRejection, BackupSchedule, Catalogue, LifecyclePhase, Rejected, SnapshotName, TargetName,
-};
+use crate::{BackupRejection, BackupSchedule, Catalogue, LifecyclePhase, Rejected, TargetName};
 use holdfast_types::VolumeId;
 
 /// The maximum number of schedules per volume and action.
@@ -38,9 +36,8 @@ impl Catalogue {
         if let Some(spec) = spec {
             self.check_spec(key, spec)?;
             if volume.is_some() != spec.options.selector.is_empty() {
-                return Err(Rejected::Text(
-                    "a schedule needs either a volume or a selector".into(),
-                ));
+                let cause = "a schedule needs either a volume or a selector";
+                return Err(Rejected::Text(cause.to_owned()));
             }
         }
         if let Some(id) = volume {
@@ -50,11 +47,8 @@ impl Catalogue {
         let all = &mut self.cluster_mut().schedules;
         let old = all.remove(key);
         // Replacing the selector would silently end the schedule for the volumes that it has now.
-        if old
-            .as_ref()
-            .zip(spec)
-            .is_some_and(|(old, new)| old.options.selector != new.options.selector)
-        {
+        let replaced = old.as_ref().zip(spec);
+        if replaced.is_some_and(|(old, new)| old.options.selector != new.options.selector) {
             return Err(Rejected::Text(format!(
                 "schedule {} selects other labels; remove it first, or choose another name",
                 key.1
@@ -74,11 +68,8 @@ impl Catalogue {
         affected.iter().try_for_each(|volume| self.select_schedules(volume.id))
     }
 
-    fn check_spec(
-        &self,
-        (action, name): &ScheduleKey,
-        spec: &ScheduleSpec,
-    ) -> Result<(), Rejected> {
+    fn check_spec(&self, key: &ScheduleKey, spec: &ScheduleSpec) -> Result<(), Rejected> {
+        let (action, name) = key;
         check_schedule(name, spec.schedule)?;
         spec.options.check()?;
         match (action, &spec.target) {
@@ -86,9 +77,8 @@ impl Catalogue {
             (ScheduleAction::Backup, Some(target)) => _ = self.writable_target(target)?,
             (ScheduleAction::Drill, Some(target)) => _ = self.backup_target(target)?,
             _ => {
-                return Err(Rejected::Text(
-                    "backups and drills need a target, and snapshots take none".into(),
-                ));
+                let cause = "backups and drills need a target, and snapshots take none";
+                return Err(Rejected::Text(cause.to_owned()));
             }
         }
         check_totals(*action, "a volume", &[spec.kept_max()])
@@ -141,35 +131,19 @@ impl Catalogue {
         match action {
             ScheduleAction::Snapshot => self.set_schedule(id, name, spec.map(|it| it.schedule)),
             ScheduleAction::Backup => self.set_backup_schedule(id, name, targeted),
-            ScheduleAction::Drill => self.set_drill_schedule(id, name, targeted),
-        }
-    }
-
-    /// Adds, replaces or removes a schedule. A replacement for the same target keeps its last run.
-    fn set_drill_schedule(
-        &mut self,
-        id: VolumeId,
-        name: &SnapshotName,
-        wanted: Option<BackupSchedule>,
-    ) -> Result<(), Rejected> {
-        let mut volume = self.active(id)?;
-        let old = volume.schedules.drills.remove(name);
-        if let Some(mut new) = wanted {
-            if let Some(old) = old.filter(|old| old.target == new.target) {
-                new.schedule.last_s = old.schedule.last_s;
-                new.created_s = old.created_s;
+            ScheduleAction::Drill => {
+                let mut volume = self.active(id)?;
+                BackupSchedule::replace(&mut volume.schedules.drills, name, targeted);
+                self.store_ending_failures(volume);
+                Ok(())
             }
-            volume.schedules.drills.insert(name.clone(), new);
         }
-        self.store_ending_failures(volume);
-        Ok(())
     }
 
     /// Refuses the removal of a target that a schedule with a selector uses, and stops its drills.
     pub(super) fn unschedule_target(&mut self, target: &TargetName) -> Result<(), Rejected> {
-        if let Some(((action, name), _)) =
-            self.selecting_schedules().find(|(_, it)| it.target.as_ref() == Some(target))
-        {
+        let user = self.selecting_schedules().find(|(_, it)| it.target.as_ref() == Some(target));
+        if let Some(((action, name), _)) = user {
             return Err(Rejected::Text(format!(
                 "the {action} schedule {name} uses target {target}; remove it first"
             )));

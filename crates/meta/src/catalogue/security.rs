@@ -2,7 +2,7 @@
 //! secret, and every catalogue export contains it.
 
 use super::{Catalogue, IndexKey, Volume};
-use crate::{CommandOutcome, NodeSpec, Rejected};
+use crate::{CommandOutcome, CommandResult, NodeSpec, Rejected};
 use holdfast_trust::{Fingerprint, Grant, Grants, TrustError, TrustStore, TrustStoreChange};
 use holdfast_types::VolumeId;
 
@@ -77,10 +77,7 @@ impl Catalogue {
         true
     }
 
-    pub(super) fn change_security(
-        &mut self,
-        change: &SecurityChange,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn change_security(&mut self, change: &SecurityChange) -> CommandResult {
         match change {
             SecurityChange::TrustStore(change) => {
                 let members: Vec<_> = self.nodes().map(|node| node.id).collect();
@@ -104,9 +101,8 @@ impl Catalogue {
                 check_wrapped(new)?;
                 let held = self.wrapped_key(*volume).ok_or(Rejected::NoVolume(*volume))?;
                 if held != old && held != new {
-                    return Err(Rejected::Security(
-                        "the key was rewrapped concurrently; try again".to_owned(),
-                    ));
+                    let cause = "the key was rewrapped concurrently; try again";
+                    return Err(Rejected::Security(cause.to_owned()));
                 }
                 self.update(*volume, |held| held.wrapped_key = Some(new.clone()))?;
             }

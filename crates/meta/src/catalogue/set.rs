@@ -6,7 +6,7 @@
 //! A set may become smaller than `min_replicas`. The engine then acknowledges no write (ADR 0086).
 
 use super::{Catalogue, ReplicaMember, ReplicaSet};
-use crate::{CommandOutcome, FeatureLevel, Rejected};
+use crate::{CommandResult, FeatureLevel, Rejected};
 use holdfast_types::{
     Epoch, Generation, ReplicaId, StripeId, VolumeId,
     mutant::{self, Mutant},
@@ -20,7 +20,7 @@ impl Catalogue {
         epoch: Epoch,
         generation: Generation,
         members: &[ReplicaId],
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         self.require_confirmed(stripe.volume())?;
         let (volume, mut held) = self.active_stripe(stripe)?;
         if volume.epoch != epoch && !mutant::active(Mutant::StaleProposalAccepted) {

@@ -1,7 +1,7 @@
 //! Checks and applies changes of a volume's settings.
 
 use super::{Catalogue, check_numbers, limits::check_tags, model::Labels};
-use crate::{CommandOutcome, Rejected, SettingsPatch, VolumeSettings};
+use crate::{CommandResult, Rejected, SettingsPatch, VolumeSettings};
 use holdfast_types::{Qos, VolumeId};
 
 const LABELS_MAX: usize = 16;
@@ -14,17 +14,13 @@ impl Catalogue {
         &mut self,
         id: VolumeId,
         fill: impl FnOnce(&mut SettingsPatch),
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let mut patch = SettingsPatch::default();
         fill(&mut patch);
         self.change_settings(id, &patch)
     }
 
-    pub(super) fn change_settings(
-        &mut self,
-        id: VolumeId,
-        patch: &SettingsPatch,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn change_settings(&mut self, id: VolumeId, patch: &SettingsPatch) -> CommandResult {
         if let Some((replicas, min_replicas)) = patch.counts {
             check_numbers(replicas, min_replicas.unwrap_or(1))?;
         }

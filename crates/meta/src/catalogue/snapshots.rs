@@ -18,7 +18,7 @@ pub(super) use schedules::{KEEP_MAX, check_schedule};
 pub(crate) use table::SnapshotTable;
 
 use super::{Catalogue, Snapshot, SnapshotStage, Volume};
-use crate::{CommandOutcome, Rejected, SnapshotName, VolumeName};
+use crate::{CommandOutcome, CommandResult, Rejected, SnapshotName, VolumeName};
 use holdfast_types::{SnapshotId, VolumeId};
 use table::Key;
 
@@ -137,10 +137,7 @@ impl Catalogue {
         Ok((snapshot.clone(), volume))
     }
 
-    pub(super) fn change_snapshots(
-        &mut self,
-        change: &SnapshotChange,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn change_snapshots(&mut self, change: &SnapshotChange) -> CommandResult {
         match change {
             SnapshotChange::Begin { label, parts } => self.begin_snapshots(label, parts),
             SnapshotChange::Finish(parts) => self.finish_snapshots(parts),

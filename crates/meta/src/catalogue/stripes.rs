@@ -19,9 +19,8 @@ impl Catalogue {
 
     /// The stripes that [involve](Self::volumes_on) `node`, by id.
     pub fn stripes_on(&self, node: NodeId) -> impl Iterator<Item = StripeRef<'_>> {
-        self.volumes_on(node)
-            .flat_map(Volume::stripes)
-            .filter(move |it| it.nodes().any(|on| on == node))
+        let stripes = self.volumes_on(node).flat_map(Volume::stripes);
+        stripes.filter(move |it| it.nodes().any(|on| on == node))
     }
 
     /// The stripes that have a member or learner on `disk`, by id.

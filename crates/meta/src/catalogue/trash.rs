@@ -3,8 +3,8 @@
 use super::unconfirmed::name_with_id;
 use super::{Catalogue, IndexKey, RoleChange, Surrender, TrashEntry, TrashTerm};
 use crate::{
-    CommandOutcome, Lineage, Rejected, ScheduleAction, Snapshot, SnapshotRejection, StripeRef,
-    Volume, VolumeName,
+    CommandOutcome, CommandResult, Lineage, Rejected, ScheduleAction, Snapshot, SnapshotRejection,
+    StripeRef, Volume, VolumeName,
 };
 use holdfast_types::{SnapshotId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -68,10 +68,8 @@ impl Snapshot {
     /// Whether a storage class's schedule has taken the snapshot, so that a purge deletes it.
     #[must_use]
     pub fn is_of_class(&self) -> bool {
-        self.label
-            .schedule
-            .as_ref()
-            .is_some_and(|it| it.as_str().starts_with(Self::CLASS_SCHEDULE_PREFIX))
+        let schedule = self.label.schedule.as_ref();
+        schedule.is_some_and(|it| it.as_str().starts_with(Self::CLASS_SCHEDULE_PREFIX))
     }
 }
 
@@ -116,9 +114,8 @@ impl Volume {
 impl Catalogue {
     /// The volumes in the trash, oldest first.
     pub fn trash(&self) -> impl Iterator<Item = &Volume> {
-        self.volumes
-            .find_between(IndexKey::Trash(0), IndexKey::Trash(u64::MAX))
-            .map(|(_, it)| it.volume)
+        let entries = self.volumes.find_between(IndexKey::Trash(0), IndexKey::Trash(u64::MAX));
+        entries.map(|(_, it)| it.volume)
     }
 
     /// The stripes of the volumes in the trash that give way when space is needed, oldest first.
@@ -132,10 +129,7 @@ impl Catalogue {
         self.cluster.default_trash_s
     }
 
-    pub(super) fn change_trash(
-        &mut self,
-        change: &TrashChange,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn change_trash(&mut self, change: &TrashChange) -> CommandResult {
         match change {
             &TrashChange::Put { volume, now_s, keep_s } => {
                 check_term(keep_s)?;
@@ -178,16 +172,12 @@ impl Catalogue {
         let mut volume = self.active(id)?;
         let entry = match volume.trash_entry() {
             Some(entry) => TrashEntry { term, ..entry.clone() },
-            None => TrashEntry {
-                number: self
-                    .trash()
-                    .last()
-                    .and_then(Volume::trash_entry)
-                    .map_or(0, |it| it.number + 1),
-                term,
-                schedules: volume.schedules.clone(),
-                protection: volume.backups.protection.take(),
-            },
+            None => {
+                let newest = self.trash().last().and_then(Volume::trash_entry);
+                let number = newest.map_or(0, |it| it.number + 1);
+                let protection = volume.backups.protection.take();
+                TrashEntry { number, term, schedules: volume.schedules.clone(), protection }
+            }
         };
         volume.change_role(RoleChange::Trash(Box::new(entry)))?;
         volume.trash_version = volume.trash_version.saturating_add(1) | 1;
@@ -210,10 +200,7 @@ impl Catalogue {
         self.volumes.put(volume);
         self.rename(id, name)?;
         // The schedules with a selector may have changed. Their limits must not block the undelete.
-        let mut selected = self.clone();
-        if selected.select_schedules(id).is_ok() {
-            *self = selected;
-        }
+        self.attempt(|it| it.select_schedules(id));
         Ok(())
     }
 
@@ -316,11 +303,9 @@ impl Catalogue {
         // The holder of the label's name may have yet to report its own deletion.
         let interim = name_with_id(name.as_str(), id);
         let others = [(!is_in_trash).then_some(&interim), (!was_in_trash).then_some(&known_name)];
+        let correct = if is_in_trash { Self::rename } else { Self::undelete };
         for name in [name].into_iter().chain(others.into_iter().flatten()) {
-            let mut next = self.clone();
-            let correct = if is_in_trash { Self::rename } else { Self::undelete };
-            if correct(&mut next, id, name).is_ok() {
-                *self = next;
+            if self.attempt(|it| correct(it, id, name)) {
                 break;
             }
         }
@@ -336,10 +321,16 @@ impl Catalogue {
                 && it.attached.is_none()
                 && it.name == name_with_id(name.as_str(), it.id)
         };
-        let (waiting, mut next) = (self.volumes().find(waits).map(|it| it.id), self.clone());
-        if self.by_name(name).is_none() && waiting.is_some_and(|id| next.rename(id, name).is_ok()) {
-            *self = next;
+        let waiting = self.volumes().find(waits).map(|it| it.id);
+        if let Some(id) = waiting.filter(|_| self.by_name(name).is_none()) {
+            self.attempt(|it| it.rename(id, name));
         }
+    }
+
+    /// Makes a change completely or not at all, and returns whether it succeeded.
+    fn attempt(&mut self, change: impl FnOnce(&mut Self) -> Result<(), Rejected>) -> bool {
+        let mut next = self.clone();
+        change(&mut next).map(|()| *self = next).is_ok()
     }
 }
 

@@ -9,8 +9,8 @@
 use super::limits::{COPIES_MAX, MEMBERS_MAX, check_block, check_disk, check_size};
 use super::{Catalogue, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};
 use crate::{
-    CommandOutcome, DiskSpec, Incarnation, LabelReport, Rejected, ReplicaLabel, Stripe, VolumeName,
-    VolumeSummary,
+    CommandOutcome, CommandResult, DiskSpec, Incarnation, LabelReport, Rejected, ReplicaLabel,
+    Stripe, VolumeName, VolumeSummary,
 };
 use holdfast_types::{BLOCK_BYTES, Epoch, NodeId, ReplicaId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -102,7 +102,7 @@ impl Catalogue {
         &mut self,
         disk: &DiskSpec,
         replicas: &[LabelReport],
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         check_disk(disk)?;
         self.known_node(disk.node)?;
         match self.part(disk.id).map(|it| it.drive) {
@@ -114,9 +114,7 @@ impl Catalogue {
                 self.move_disk(disk, from)?;
             }
             Some(_) => {}
-            None => {
-                self.put_disk(disk)?;
-            }
+            None => _ = self.put_disk(disk)?,
         }
         for report in replicas {
             if let Ok((mut volume, mut stripe)) = self.active_stripe(report.stripe) {
@@ -147,20 +145,17 @@ impl Catalogue {
         // The labels of different stripes cannot be ordered, so one stripe supplies the replica count.
         let is_lowest = held.id == volume.lowest_stripe().id;
         let known = (unconfirmed.incarnation, held.set.generation);
-        if let Some(replica_label) = report
-            .replica_label
-            .as_ref()
-            .filter(|replica_label| unconfirmed.is_open || replica_label.rank() > known)
-        {
-            let before = std::mem::replace(&mut held.set, replica_label.set.clone());
+        let label = report.replica_label.as_ref();
+        if let Some(label) = label.filter(|it| unconfirmed.is_open || it.rank() > known) {
+            let before = std::mem::replace(&mut held.set, label.set.clone());
             self.mark_dropped(held.id, keep_former_members(&mut held.set, &before));
-            held.history = replica_label.history;
-            volume.size_bytes = volume.size_bytes.max(replica_label.size_bytes);
-            held.min_replicas = replica_label.min_replicas;
+            held.history = label.history;
+            volume.size_bytes = volume.size_bytes.max(label.size_bytes);
+            held.min_replicas = label.min_replicas;
             if is_lowest {
-                volume.settings.replicas = replica_label.replicas;
+                volume.settings.replicas = label.replicas;
             }
-            (unconfirmed.incarnation, unconfirmed.is_open) = (replica_label.incarnation, false);
+            (unconfirmed.incarnation, unconfirmed.is_open) = (label.incarnation, false);
         }
         // The replica's log has reached this size, and volumes never shrink.
         volume.size_bytes = volume.size_bytes.max(report.blocks * BLOCK_BYTES as u64);
@@ -175,7 +170,8 @@ impl Catalogue {
             let is_new =
                 held.set.all().all(|copy| copy.replica != report.replica && copy.node != disk.node);
             if is_new && held.set.members.len() < MEMBERS_MAX {
-                held.set.members.push(member(disk, report.replica));
+                let (replica, node) = (report.replica, disk.node);
+                held.set.members.push(ReplicaMember { replica, node, disk: disk.id, ready: true });
                 if is_lowest {
                     volume.settings.replicas = held.set.members.len() as u8;
                 }
@@ -200,14 +196,11 @@ impl Catalogue {
         let before = self.clone();
         let node_of =
             |copy: &ReplicaMember| before.part(copy.disk).map_or(copy.node, |it| it.drive.node);
-        for mut volume in self.select(|it| it.copies().any(|copy| copy.node != node_of(copy))) {
-            volume
-                .stripes
-                .iter_mut()
-                .flat_map(|it| it.set.all_mut())
-                .for_each(|copy| copy.node = node_of(copy));
-            self.volumes.put(volume);
-        }
+        let is_outdated = |it: &Volume| it.copies().any(|copy| copy.node != node_of(copy));
+        self.update_each(is_outdated, |volume| {
+            let copies = volume.stripes.iter_mut().flat_map(|it| it.set.all_mut());
+            copies.for_each(|copy| copy.node = node_of(copy));
+        });
     }
 
     pub(super) fn adopt(
@@ -215,7 +208,7 @@ impl Catalogue {
         report: &LabelReport,
         member: ReplicaMember,
         floor: Epoch,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let id = report.stripe.volume();
         if self.volume(id).is_some_and(|it| it.phase == LifecyclePhase::Deleting) {
             return Err(Rejected::Deleting(id));
@@ -228,14 +221,12 @@ impl Catalogue {
         volume.epoch = volume.epoch.max(floor);
         check_size(volume.size_bytes)?;
         check_block(volume.logical_block_bytes)?;
+        let label = report.replica_label.as_ref();
         let unconfirmed = UnconfirmedVolume {
-            incarnation: report
-                .replica_label
-                .as_ref()
-                .map_or(Incarnation::FIRST, |replica_label| replica_label.incarnation),
+            incarnation: label.map_or(Incarnation::FIRST, |it| it.incarnation),
             epoch: report.promised,
             reported: BTreeSet::new(),
-            is_open: report.replica_label.is_none(),
+            is_open: label.is_none(),
         };
         let mut record = Volume::from(volume.clone());
         record.stripes[0].unconfirmed = Some(unconfirmed);
@@ -253,29 +244,26 @@ impl Catalogue {
     fn volume_from_report(&self, report: &LabelReport, member: ReplicaMember) -> VolumeSummary {
         let only = ReplicaSet::first(vec![member]);
         let logged_bytes = (report.blocks * BLOCK_BYTES as u64).max(BLOCK_BYTES as u64);
-        let replica_label = report.replica_label.as_ref();
+        let label = report.replica_label.as_ref();
         VolumeSummary {
             id: report.stripe,
-            name: self.free_name(replica_label, report.stripe.volume()),
-            size_bytes: replica_label
-                .map_or(0, |replica_label| replica_label.size_bytes)
-                .max(logged_bytes),
-            logical_block_bytes: replica_label
-                .map_or(512, |replica_label| replica_label.logical_block_bytes),
+            name: self.free_name(label, report.stripe.volume()),
+            size_bytes: label.map_or(0, |it| it.size_bytes).max(logged_bytes),
+            logical_block_bytes: label.map_or(512, |it| it.logical_block_bytes),
             history: report.history,
             epoch: report.promised,
             attached: None,
-            set: replica_label.map_or(only, |replica_label| replica_label.set.clone()),
-            replicas: replica_label.map_or(1, |replica_label| replica_label.replicas),
-            min_replicas: replica_label.map_or(1, |replica_label| replica_label.min_replicas),
+            set: label.map_or(only, |it| it.set.clone()),
+            replicas: label.map_or(1, |it| it.replicas),
+            min_replicas: label.map_or(1, |it| it.min_replicas),
             phase: LifecyclePhase::Active,
         }
     }
 
     /// Returns the name for an adopted volume. If its old name is unknown or taken, the new one
     /// ends with part of its id.
-    fn free_name(&self, replica_label: Option<&ReplicaLabel>, volume: VolumeId) -> VolumeName {
-        let old = replica_label.map(|replica_label| replica_label.name.clone());
+    fn free_name(&self, label: Option<&ReplicaLabel>, volume: VolumeId) -> VolumeName {
+        let old = label.map(|it| it.name.clone());
         if let Some(name) = old.as_ref().filter(|name| self.by_name(name).is_none()) {
             return name.clone();
         }
@@ -315,8 +303,4 @@ fn keep_former_members(set: &mut ReplicaSet, before: &ReplicaSet) -> Vec<Replica
         }
     }
     dropped
-}
-
-fn member(disk: &DiskSpec, replica: ReplicaId) -> ReplicaMember {
-    ReplicaMember { replica, node: disk.node, disk: disk.id, ready: true }
 }

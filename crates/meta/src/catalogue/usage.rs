@@ -5,7 +5,7 @@
 //! last one detaches it.
 
 use super::{Attachment, Catalogue, Volume};
-use crate::{CommandOutcome, Rejected};
+use crate::{CommandOutcome, CommandResult, Rejected};
 use holdfast_types::{AttachmentNo, NodeId, VolumeId};
 use std::collections::BTreeMap;
 
@@ -41,14 +41,10 @@ impl Catalogue {
     }
 
     /// Adds a user to a volume that is detached, or shared with the same access mode.
-    pub(super) fn attach_shared(
-        &mut self,
-        volume: VolumeId,
-        by: Attachment,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn attach_shared(&mut self, volume: VolumeId, by: Attachment) -> CommandResult {
         let held = self.active(volume)?;
         match held.attached {
-            None => self.attach_exclusive(held.id, by, true)?,
+            None => self.attach_for(by.node, held.id, by, true)?,
             Some(at) if !held.shared_attachments.is_empty() && at.read_only == by.read_only => {
                 self.set_relay(held.id, by.node, true)?
             }
@@ -59,11 +55,7 @@ impl Catalogue {
     }
 
     /// Removes a user, and detaches the volume if it was the last one.
-    pub(super) fn release(
-        &mut self,
-        volume: VolumeId,
-        node: NodeId,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn release(&mut self, volume: VolumeId, node: NodeId) -> CommandResult {
         let held = self.active(volume)?;
         let mut left = self.users(&held);
         if left.remove(&node).is_none() {

@@ -65,32 +65,28 @@ pub(super) enum IndexKey {
     Unprovisioned(DiskId),
 }
 
+impl IndexKey {
+    /// Whether [`VolumeTable::totals`] supports this key.
+    fn has_totals(&self) -> bool {
+        matches!(self, Self::Disk(_) | Self::Reserved(_) | Self::Unprovisioned(_))
+            || matches!(self, Self::Engine(_) | Self::StripeEngine(_) | Self::Encrypted)
+    }
+}
+
 /// The entries of a volume's stripes, and its own, which are filed under its lowest stripe.
 fn index_keys(volume: &Volume) -> BTreeSet<(IndexKey, StripeId)> {
     let lowest = volume.lowest_stripe().id;
     let mut keys: BTreeSet<_> = volume_keys(volume).into_iter().map(|key| (key, lowest)).collect();
+    let engine = volume.engine_move.or(volume.attached.map(|it| it.node));
     for stripe in &volume.stripes {
-        let copies = stripe
-            .set
-            .all()
-            .flat_map(|it| [IndexKey::Replica(it.replica), IndexKey::Disk(it.disk)]);
+        let mut own = Vec::from_iter(engine.map(IndexKey::StripeEngine));
+        own.extend(stripe.replica_moves.keys().copied().map(IndexKey::Moving));
         for copy in stripe.set.all() {
-            keys.extend(
-                volume.has_reserved_space().then_some((IndexKey::Reserved(copy.disk), stripe.id)),
-            );
-            keys.extend(
-                (!volume.is_provisioned())
-                    .then_some((IndexKey::Unprovisioned(copy.disk), stripe.id)),
-            );
+            own.extend([IndexKey::Replica(copy.replica), IndexKey::Disk(copy.disk)]);
+            own.extend(volume.has_reserved_space().then_some(IndexKey::Reserved(copy.disk)));
+            own.extend((!volume.is_provisioned()).then_some(IndexKey::Unprovisioned(copy.disk)));
         }
-        let moves = stripe.replica_moves.keys().copied().map(IndexKey::Moving);
-        let engine = volume.engine_move.or(volume.attached.map(|it| it.node));
-        keys.extend(
-            copies
-                .chain(moves)
-                .chain(engine.map(IndexKey::StripeEngine))
-                .map(|key| (key, stripe.id)),
-        );
+        keys.extend(own.into_iter().map(|key| (key, stripe.id)));
     }
     keys
 }
@@ -126,9 +122,8 @@ fn volume_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     keys.extend(source.map(|origin| IndexKey::JobsOf(origin.volume)));
     let drilled = volume.origin.as_ref().filter(|_| volume.jobs.drill.is_some());
     keys.extend(drilled.map(|origin| IndexKey::DrillOf(origin.volume)));
-    keys.extend(
-        volume.drills().find_map(|(_, it)| it.requested_ms).map(|_| IndexKey::DrillRequested),
-    );
+    let awaits_drill = volume.drills().any(|(_, it)| it.requested_ms.is_some());
+    keys.extend(awaits_drill.then_some(IndexKey::DrillRequested));
     if *volume != volume.reduced() {
         keys.insert(IndexKey::Level2);
     }
@@ -228,15 +223,7 @@ impl VolumeTable {
                 _ if old_bytes == new_bytes => continue,
                 _ => {}
             }
-            if matches!(
-                key,
-                IndexKey::Disk(_)
-                    | IndexKey::Reserved(_)
-                    | IndexKey::Unprovisioned(_)
-                    | IndexKey::Engine(_)
-                    | IndexKey::StripeEngine(_)
-                    | IndexKey::Encrypted
-            ) {
+            if key.has_totals() {
                 let VolumeTotals { volumes, size_bytes } = self.totals(key);
                 let volumes = volumes + usize::from(has) - usize::from(had);
                 let size_bytes =

@@ -2,7 +2,7 @@
 
 use super::limits::{VOLUMES_MAX, check_capacity, check_size};
 use super::{Attachment, Catalogue, IndexKey, LifecyclePhase, ReplicaMember, Volume};
-use crate::{Access, CommandOutcome, Rejected, Stripe};
+use crate::{Access, CommandOutcome, CommandResult, Rejected, Stripe};
 use holdfast_types::{
     AttachmentNo, Epoch, NodeId, ReplicaId, StripeId, VolumeId,
     mutant::{self, Mutant},
@@ -34,7 +34,7 @@ impl Catalogue {
         self.volumes.find(IndexKey::Replica(replica)).next().is_some()
     }
 
-    pub(super) fn delete_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn delete_volume(&mut self, id: VolumeId) -> CommandResult {
         let volume = self.addressable(id).ok_or(Rejected::NoVolume(id))?;
         // This is a retry, or has lost a race with another deletion. Only a purge ends the stay.
         if volume.is_in_trash() {
@@ -45,7 +45,7 @@ impl Catalogue {
     }
 
     /// Deletes a volume's current data, and its replicas unless its snapshots need them.
-    pub(super) fn give_up_data(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn give_up_data(&mut self, id: VolumeId) -> CommandResult {
         let volume = self.volume(id).ok_or(Rejected::NoVolume(id))?;
         if self.snapshots_of(id).next().is_none() && !volume.snapshots_unchecked
             || self.is_forgettable(volume)
@@ -75,22 +75,14 @@ impl Catalogue {
         self.store(deleted)
     }
 
-    pub(super) fn replica_ready(
-        &mut self,
-        stripe: StripeId,
-        replica: ReplicaId,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn replica_ready(&mut self, stripe: StripeId, replica: ReplicaId) -> CommandResult {
         let (volume, mut held) = self.active_stripe(stripe)?;
         let member = held.set.all_mut().find(|member| member.replica == replica);
         member.ok_or(Rejected::NoReplica { volume: volume.id, replica })?.ready = true;
         Ok(self.store_stripe(volume, held))
     }
 
-    pub(super) fn replica_gone(
-        &mut self,
-        stripe: StripeId,
-        replica: ReplicaId,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn replica_gone(&mut self, stripe: StripeId, replica: ReplicaId) -> CommandResult {
         if self.dropped.get(replica).is_some_and(|dropped| dropped.stripe == stripe) {
             self.dropped.remove(replica);
             self.remember_unlisted(replica);
@@ -131,11 +123,11 @@ impl Catalogue {
         volume: VolumeId,
         node: NodeId,
         access: Access,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let at = |read_only| Attachment { node, read_only };
         match access {
-            Access::Exclusive { read_only } => self.attach_exclusive(volume, at(read_only), true),
-            Access::Unnumbered { read_only } => self.attach_exclusive(volume, at(read_only), false),
+            Access::Exclusive { read_only } => self.attach_for(node, volume, at(read_only), true),
+            Access::Unnumbered { read_only } => self.attach_for(node, volume, at(read_only), false),
             Access::Shared { read_only } => self.attach_shared(volume, at(read_only)),
             Access::Restricted { engine, shared, read_only } => {
                 self.attach_restricted(volume, node, Attachment { node: engine, read_only }, shared)
@@ -149,24 +141,14 @@ impl Catalogue {
     }
 
     /// Replaces a volume's attachment. The new one is numbered if `numbered` is set or if any earlier one
-    /// was. It keeps its number if the same node already holds it alone.
-    pub(super) fn attach_exclusive(
-        &mut self,
-        volume: VolumeId,
-        attachment: Attachment,
-        numbered: bool,
-    ) -> Result<CommandOutcome, Rejected> {
-        self.attach_for(attachment.node, volume, attachment, numbered)
-    }
-
-    /// Like [`Self::attach_exclusive`], for a `holder` that need not run the engine.
+    /// was. It keeps its number if the `holder`, which need not run the engine, already holds it alone.
     pub(super) fn attach_for(
         &mut self,
         holder: NodeId,
         volume: VolumeId,
         attachment: Attachment,
         numbered: bool,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         self.known_node(attachment.node)?;
         let mut held = self.active(volume)?;
         held.check_attachable(attachment)?;
@@ -181,7 +163,7 @@ impl Catalogue {
         Ok(self.store(held))
     }
 
-    pub(super) fn detach(&mut self, volume: VolumeId) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn detach(&mut self, volume: VolumeId) -> CommandResult {
         self.update(volume, |held| held.replace_attachment(None))
     }
 
@@ -191,7 +173,7 @@ impl Catalogue {
         volume: VolumeId,
         node: NodeId,
         expected: Epoch,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let mut held = self.active(volume)?;
         let at = self.engine_node(&held);
         if at != Some(node) {
@@ -205,11 +187,7 @@ impl Catalogue {
         Ok(self.store(held))
     }
 
-    pub(super) fn resize(
-        &mut self,
-        volume: VolumeId,
-        size_bytes: u64,
-    ) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn resize(&mut self, volume: VolumeId, size_bytes: u64) -> CommandResult {
         check_size(size_bytes)?;
         let mut held = self.active(volume)?;
         held.check_writable()?;
@@ -230,18 +208,21 @@ impl Volume {
         let reduce = |it: &Stripe| Stripe::new(it.id, it.history, it.set.clone(), it.min_replicas);
         Self { stripes: self.stripes.iter().map(reduce).collect(), ..self.summary().into() }
     }
+
     /// Checks that nothing forbids the volume's deletion.
     pub(super) fn check_unused(&self) -> Result<(), Rejected> {
         if self.settings.deletion_protection {
             return Err(Rejected::DeletionProtected(self.name.clone()));
         }
-        if let Some(attached) = self.attached {
-            return Err(Rejected::Attached(self.reported_node(attached)));
-        }
+        self.check_detached()?;
         if !self.jobs.backups.is_empty() {
             return Err(crate::BackupRejection::Uploading(self.name.clone()).into());
         }
         Ok(())
+    }
+
+    pub(super) fn check_detached(&self) -> Result<(), Rejected> {
+        self.attached.map_or(Ok(()), |at| Err(Rejected::Attached(self.reported_node(at))))
     }
 
     /// Sets or clears the attachment, and ends everything that depended on the previous one.

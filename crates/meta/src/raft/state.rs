@@ -2,7 +2,7 @@
 //! proposals.
 
 use super::{Entry, LogId, Proposal, RequestId, StoredMembership};
-use crate::{Catalogue, CommandOutcome, Rejected};
+use crate::{Catalogue, CommandResult};
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 use std::{collections::VecDeque, sync::Arc};
@@ -19,7 +19,7 @@ pub(crate) enum ApplyResult {
     /// The entry held no command.
     Nothing,
     /// The command's result, which is the cached one for a retry.
-    Done(Result<CommandOutcome, Rejected>),
+    Done(CommandResult),
     /// The proposal is too old to be deduplicated, so this copy was not applied.
     Expired,
 }
@@ -28,7 +28,7 @@ pub(crate) enum ApplyResult {
 pub(crate) struct CachedResponse {
     index: u64,
     request: RequestId,
-    result: Result<CommandOutcome, Rejected>,
+    result: CommandResult,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -78,8 +78,8 @@ impl ReplicatedState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Command;
     use crate::raft::{RaftId, snapshot};
+    use crate::{Command, CommandOutcome, Rejected};
     use holdfast_types::ClusterId;
     use openraft::LeaderId;
 

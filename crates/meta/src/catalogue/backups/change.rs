@@ -1,9 +1,8 @@
 //! The commands that concern backups, and their rejections. Variants are only ever appended.
 
-use crate::InflowGuard;
 use crate::{
-    BackupJob, BackupSchedule, BackupTarget, FeatureLevel, Inflow, InflowStage, NewClone,
-    PlacementRules, SnapshotName, TargetName, VolumeName, VolumeSummary,
+    BackupJob, BackupSchedule, BackupTarget, FeatureLevel, Inflow, InflowGuard, InflowStage,
+    NewClone, PlacementRules, SnapshotName, TargetName, VolumeName, VolumeSummary,
 };
 use holdfast_types::{Epoch, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -214,12 +213,10 @@ impl BackupChange {
     pub(crate) fn minimum_level(&self) -> FeatureLevel {
         match self {
             Self::NoteLines { .. } => FeatureLevel::V9,
-            Self::Branch { .. } | Self::SetGuard { to: crate::InflowGuard::Resumed, .. } => {
+            Self::Branch { .. } | Self::SetGuard { to: InflowGuard::Resumed, .. } => {
                 FeatureLevel::V8
             }
             Self::NoteListing { .. } | Self::OpenForCopies(_) => FeatureLevel::V7,
-            Self::NoteCheck { .. } => FeatureLevel::V6,
-            Self::PutSchedule { .. } | Self::Drill { .. } => FeatureLevel::V6,
             Self::PutTarget(..)
             | Self::RemoveTarget(_)
             | Self::Begin(_)
@@ -233,7 +230,10 @@ impl BackupChange {
             | Self::Advance { .. }
             | Self::Promote(_)
             | Self::EndInflow { .. } => FeatureLevel::V5,
-            Self::SetGuard { .. }
+            Self::NoteCheck { .. }
+            | Self::PutSchedule { .. }
+            | Self::Drill { .. }
+            | Self::SetGuard { .. }
             | Self::Relink { .. }
             | Self::FindInflow { .. }
             | Self::PromoteLocally { .. } => FeatureLevel::V6,

@@ -37,12 +37,8 @@ impl Volume {
     /// The record of the stored volume that this volume writes to in `target`. A standby has none.
     #[must_use]
     pub fn backup_check(&self, target: &TargetName) -> Option<&BackupCheck> {
-        self.backups
-            .targets
-            .get(target)?
-            .check
-            .as_ref()
-            .filter(|it| it.repository == self.repository(target) && !self.is_standby())
+        let check = self.backups.targets.get(target)?.check.as_ref();
+        check.filter(|it| it.repository == self.repository(target) && !self.is_standby())
     }
 
     /// What the last check has found damaged in `target`.

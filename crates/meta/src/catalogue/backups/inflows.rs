@@ -7,8 +7,8 @@
 
 use super::{BackupRejection, standbys::Promoted};
 use crate::{
-    Catalogue, FeatureLevel, Inflow, InflowGuard, InflowStage, Rejected, Volume, VolumeRole,
-    catalogue::RoleChange,
+    Catalogue, FeatureLevel, Inflow, InflowGuard, InflowStage, Rejected, RestorePoint, Volume,
+    VolumeRole, catalogue::RoleChange,
 };
 use holdfast_types::{Epoch, VolumeId};
 
@@ -85,7 +85,7 @@ impl Catalogue {
         volume.change_role(RoleChange::BeginInflow(inflow.clone()))?;
         if origin.is_some() {
             volume.backups.copy_origin = origin;
-        } else if let InflowStage::Restore { point: crate::RestorePoint::Stored(point), .. } =
+        } else if let InflowStage::Restore { point: RestorePoint::Stored(point), .. } =
             &inflow.stage
         {
             volume.backups.copied = self.marks_inflows().then(|| point.clone().into());
@@ -177,13 +177,6 @@ impl Catalogue {
         // overwrite newer data.
         let level = &mut self.cluster_mut().stored_level;
         *level = FeatureLevel::V6.max(*level);
-    }
-
-    /// A copy of the volume, if `epoch` is that of its current engine.
-    fn reported_by(&self, id: VolumeId, epoch: Epoch) -> Result<Volume, Rejected> {
-        let volume = self.active(id)?;
-        volume.check_epoch(epoch)?;
-        Ok(volume)
     }
 }
 

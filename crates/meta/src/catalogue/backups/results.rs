@@ -175,7 +175,7 @@ impl Catalogue {
         record.error = None;
         if job.kind != BackupKind::Base {
             // A backup of the current contents is the newest, whatever the date of the last one.
-            let is_newest = self.feature_level() >= crate::FeatureLevel::V7
+            let is_newest = self.feature_level() >= FeatureLevel::V7
                 && snapshot.label.labels.contains_key(super::BACKUP_LABEL);
             let earlier_ms = record.uploaded_ms.filter(|_| !is_newest);
             record.uploaded_ms = earlier_ms.max(Some(snapshot.label.created_ms));

@@ -2,10 +2,10 @@
 
 use super::BackupRejection;
 use crate::{
-    BackupSchedule, Catalogue, Rejected, Schedule, SnapshotName,
-    catalogue::snapshots::check_schedule,
+    BackupSchedule, Catalogue, Rejected, SnapshotName, catalogue::snapshots::check_schedule,
 };
 use holdfast_types::VolumeId;
+use std::collections::BTreeMap;
 
 const SCHEDULES_MAX: usize = 8;
 /// The maximum number of backups that all schedules of a volume may retain. This bounds the size of
@@ -13,7 +13,6 @@ const SCHEDULES_MAX: usize = 8;
 pub(in crate::catalogue) const KEEP_MAX: u64 = 2000;
 
 impl Catalogue {
-    /// Adds, replaces or removes a schedule. A replacement for the same target keeps its last run.
     pub(in crate::catalogue) fn set_backup_schedule(
         &mut self,
         id: VolumeId,
@@ -22,25 +21,36 @@ impl Catalogue {
     ) -> Result<(), Rejected> {
         let mut volume = self.active(id)?;
         volume.check_writable()?;
-        let old = volume.schedules.backups.remove(name);
-        if let Some(mut new) = wanted {
+        if let Some(new) = &wanted {
             self.writable_target(&new.target)?;
             check_schedule(name, new.schedule)?;
-            if let Some(old) = old.filter(|old| old.target == new.target) {
-                new.schedule = Schedule { last_s: old.schedule.last_s, ..new.schedule };
-                new.created_s = old.created_s;
-            }
-            volume.schedules.backups.insert(name.clone(), new);
-            let kept: u64 =
-                volume.schedules.backups.values().map(|it| u64::from(it.schedule.keep)).sum();
-            if volume.schedules.backups.len() > SCHEDULES_MAX || kept > KEEP_MAX {
-                return Err(Rejected::Backup(BackupRejection::Limit(format!(
-                    "a volume can have {SCHEDULES_MAX} backup schedules, which together keep at most \
-                     {KEEP_MAX} backups"
-                ))));
-            }
+        }
+        let (all, is_set) = (&mut volume.schedules.backups, wanted.is_some());
+        BackupSchedule::replace(all, name, wanted);
+        let kept: u64 = all.values().map(|it| u64::from(it.schedule.keep)).sum();
+        if is_set && (all.len() > SCHEDULES_MAX || kept > KEEP_MAX) {
+            return Err(Rejected::Backup(BackupRejection::Limit(format!(
+                "a volume can have {SCHEDULES_MAX} backup schedules, which together keep at most \
+                 {KEEP_MAX} backups"
+            ))));
         }
         self.store_ending_failures(volume);
         Ok(())
+    }
+}
+
+impl BackupSchedule {
+    /// Adds, replaces or removes a schedule. A replacement for the same target keeps its last run.
+    pub(in crate::catalogue) fn replace(
+        all: &mut BTreeMap<SnapshotName, Self>,
+        name: &SnapshotName,
+        wanted: Option<Self>,
+    ) {
+        let old = all.remove(name);
+        let Some(mut new) = wanted else { return };
+        if let Some(old) = old.filter(|old| old.target == new.target) {
+            (new.schedule.last_s, new.created_s) = (old.schedule.last_s, old.created_s);
+        }
+        all.insert(name.clone(), new);
     }
 }

@@ -29,9 +29,7 @@ impl Catalogue {
         volume.check_writable()?;
         volume.check_no_inflow()?;
         self.require_confirmed(id)?;
-        if let Some(attached) = volume.attached {
-            return Err(Rejected::Attached(volume.reported_node(attached)));
-        }
+        volume.check_detached()?;
         if self.has_pending_snapshot(&volume) {
             return Err(SnapshotRejection::Busy(volume.name).into());
         }

@@ -55,8 +55,21 @@ impl VolumeRole {
         if let Self::Trashed(_, former) = self { former } else { self }
     }
 
-    fn undeleted_mut(&mut self) -> &mut Self {
-        if let Self::Trashed(_, former) = self { former } else { self }
+    /// The inflow and its guard, also if the inflow pauses in the trash.
+    fn inflow(&self) -> Option<(&Inflow, InflowGuard)> {
+        match self {
+            Self::Restoring(inflow, guard) | Self::Standby(inflow, guard) => Some((inflow, *guard)),
+            Self::Trashed(_, former) => former.inflow(),
+            Self::Primary | Self::SnapshotView | Self::Retained => None,
+        }
+    }
+
+    fn inflow_mut(&mut self) -> Option<(&mut Inflow, &mut InflowGuard)> {
+        match self {
+            Self::Restoring(inflow, guard) | Self::Standby(inflow, guard) => Some((inflow, guard)),
+            Self::Trashed(_, former) => former.inflow_mut(),
+            Self::Primary | Self::SnapshotView | Self::Retained => None,
+        }
     }
 
     /// The role of a volume that has this inflow.
@@ -165,46 +178,24 @@ impl Volume {
     /// Like [`Self::inflow`], also if it pauses in the trash.
     #[must_use]
     pub fn unfinished_inflow(&self) -> Option<&Inflow> {
-        match self.role.undeleted() {
-            VolumeRole::Restoring(inflow, _) | VolumeRole::Standby(inflow, _) => Some(inflow),
-            VolumeRole::Primary
-            | VolumeRole::SnapshotView
-            | VolumeRole::Retained
-            | VolumeRole::Trashed(..) => None,
-        }
+        self.role.inflow().map(|(inflow, _)| inflow)
     }
 
     /// What is known about the marker of the inflow. A volume without an inflow is unmarked.
     #[must_use]
     pub fn inflow_guard(&self) -> InflowGuard {
-        match *self.role.undeleted() {
-            VolumeRole::Restoring(_, guard) | VolumeRole::Standby(_, guard) => guard,
-            VolumeRole::Primary
-            | VolumeRole::SnapshotView
-            | VolumeRole::Retained
-            | VolumeRole::Trashed(..) => InflowGuard::Unmarked,
-        }
+        self.role.inflow().map_or(InflowGuard::Unmarked, |(_, guard)| guard)
     }
 
     /// Replaces the guard of the inflow, if there is one.
     pub(crate) fn set_inflow_guard(&mut self, new: InflowGuard) {
-        if let VolumeRole::Restoring(_, guard) | VolumeRole::Standby(_, guard) =
-            self.role.undeleted_mut()
-        {
+        if let Some((_, guard)) = self.role.inflow_mut() {
             *guard = new;
         }
     }
 
     /// The progress of the inflow. The caller must keep its variant.
     pub(crate) fn inflow_stage_mut(&mut self) -> Option<&mut InflowStage> {
-        match self.role.undeleted_mut() {
-            VolumeRole::Restoring(inflow, _) | VolumeRole::Standby(inflow, _) => {
-                Some(&mut inflow.stage)
-            }
-            VolumeRole::Primary
-            | VolumeRole::SnapshotView
-            | VolumeRole::Retained
-            | VolumeRole::Trashed(..) => None,
-        }
+        self.role.inflow_mut().map(|(inflow, _)| &mut inflow.stage)
     }
 }

@@ -7,7 +7,7 @@ use holdfast_types::{DiskId, Generation, HistoryId, NodeId, ReplicaId, StripeId}
 use std::collections::BTreeMap;
 
 /// One log of a volume, with its replicas. An unstriped volume has one stripe.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stripe {
     /// The id, which also names the volume and the stripe's place in it.
     pub id: StripeId,
@@ -33,18 +33,7 @@ pub struct Stripe {
 
 impl Stripe {
     pub(crate) fn new(id: StripeId, history: HistoryId, set: ReplicaSet, min_replicas: u8) -> Self {
-        let (unconfirmed, confirmed_rank, doubts, replica_moves, given_up) = Default::default();
-        Self {
-            id,
-            history,
-            set,
-            min_replicas,
-            unconfirmed,
-            confirmed_rank,
-            doubts,
-            replica_moves,
-            given_up,
-        }
+        Self { id, history, set, min_replicas, ..Self::default() }
     }
 
     /// Whether this is the [placeholder](crate::LabelReport::placeholder) for a stripe of which a
@@ -156,10 +145,8 @@ impl Volume {
     fn engine_and_client_nodes(&self) -> impl Iterator<Item = NodeId> {
         let engines = [self.attached.map(|at| at.node), self.engine_move, self.maintenance_node];
         let clients = self.relays.iter().chain(self.shared_attachments.keys()).copied();
-        engines
-            .into_iter()
-            .flatten()
-            .chain(clients.filter(move |it| !self.restricted_users.contains(it)))
+        let peers = clients.filter(move |it| !self.restricted_users.contains(it));
+        engines.into_iter().flatten().chain(peers)
     }
 
     /// Whether the replicas of any stripe have yet to confirm their set.

@@ -87,6 +87,7 @@ pub struct Volume {
 /// The volume has only the summary's stripe, and the fields that a summary lacks get their defaults.
 impl From<VolumeSummary> for Volume {
     fn from(summary: VolumeSummary) -> Self {
+        let stripe = Stripe::new(summary.id, summary.history, summary.set, summary.min_replicas);
         Self {
             id: summary.id.volume(),
             role: VolumeRole::initial(&summary.name),
@@ -95,12 +96,7 @@ impl From<VolumeSummary> for Volume {
             logical_block_bytes: summary.logical_block_bytes,
             epoch: summary.epoch,
             attached: summary.attached,
-            stripes: vec![Stripe::new(
-                summary.id,
-                summary.history,
-                summary.set,
-                summary.min_replicas,
-            )],
+            stripes: vec![stripe],
             settings: VolumeSettings::new(summary.replicas, Some(summary.min_replicas)),
             phase: summary.phase,
             maintenance_node: None,
@@ -141,7 +137,7 @@ pub struct ReplicaMember {
 }
 
 /// The voting replicas of a volume, and its learners.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaSet {
     /// Increases with every change of the set.
     pub generation: Generation,

@@ -40,18 +40,11 @@ impl Volume {
     fn repeated_fields(&self) -> Self {
         let VolumeSettings { replicas, min_replicas, ref rules, keep_local, qos, .. } =
             self.settings;
+        let counts = VolumeSettings::new(replicas, min_replicas);
+        let initial = VolumeRole::initial(&self.name);
         Self {
-            role: if self.is_retained() {
-                VolumeRole::Retained
-            } else {
-                VolumeRole::initial(&self.name)
-            },
-            settings: VolumeSettings {
-                rules: rules.clone(),
-                keep_local,
-                qos,
-                ..VolumeSettings::new(replicas, min_replicas)
-            },
+            role: if self.is_retained() { VolumeRole::Retained } else { initial },
+            settings: VolumeSettings { rules: rules.clone(), keep_local, qos, ..counts },
             attachment_generation: self.attachment_generation,
             maintenance_node: self.maintenance_node,
             engine_move: self.engine_move,
@@ -188,7 +181,6 @@ impl Volume {
             trash_version: records.optional(59)?,
             nvme_paths: records.optional(57)?,
             nvme_ids_from: records.optional(66)?,
-
             schedules: Schedules {
                 snapshots: records.optional(30)?,
                 backups: records.optional(34)?,

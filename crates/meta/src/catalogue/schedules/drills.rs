@@ -102,13 +102,11 @@ impl Catalogue {
             // The request has ended.
             (_, None) => {}
             (DrillChange::Compare(view, backup), _) => {
-                let job = DrillJob {
-                    target: target.clone(),
-                    requested_ms,
-                    backup: *backup,
-                    is_replaced: false,
-                };
-                self.begin_comparison(id, view, job)?;
+                let (target, backup) = (target.clone(), *backup);
+                let job = DrillJob { target, requested_ms, backup, is_replaced: false };
+                if self.drill_view(id).is_none() {
+                    self.add_to_view(view, |jobs| jobs.drill = Some(job))?;
+                }
             }
             (DrillChange::Restart, _) => self.release_drill(id, target),
             (DrillChange::End(result), Some(state)) => {
@@ -142,11 +140,8 @@ impl Catalogue {
         if let Some(scheduled) = schedule.and_then(|name| volume.schedules.drills.get_mut(name)) {
             scheduled.schedule.last_s = requested_ms / 1000;
         }
-        let has_base = volume
-            .backups
-            .protection
-            .as_ref()
-            .is_some_and(|it| it.target == *target && !it.needs_base);
+        let protection = volume.backups.protection.as_ref();
+        let has_base = protection.is_some_and(|it| it.target == *target && !it.needs_base);
         let is_idle = self.backup_jobs(volume.id, target).is_empty();
         // While the first backup is pending, skip a scheduled drill and reject a manual one,
         // instead of recording a failure.
@@ -162,18 +157,6 @@ impl Catalogue {
         }
         self.volumes.put(volume);
         Ok(())
-    }
-
-    fn begin_comparison(
-        &mut self,
-        volume: VolumeId,
-        new: &NewClone,
-        job: DrillJob,
-    ) -> Result<(), Rejected> {
-        if self.drill_view(volume).is_some() {
-            return Ok(());
-        }
-        self.add_to_view(new, |jobs| jobs.drill = Some(job))
     }
 
     /// Postpones the deletion of a backup's snapshot if a drill reads it, and returns whether it

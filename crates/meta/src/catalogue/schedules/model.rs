@@ -100,10 +100,8 @@ impl ScheduleSpec {
     }
 
     pub(super) fn selects(&self, volume: &Volume) -> bool {
-        self.options
-            .selector
-            .iter()
-            .all(|(key, value)| volume.settings.labels.get(key) == Some(value))
+        let labels = &volume.settings.labels;
+        self.options.selector.iter().all(|(key, value)| labels.get(key) == Some(value))
     }
 
     pub(super) fn kept_max(&self) -> u64 {
@@ -114,15 +112,12 @@ impl ScheduleSpec {
 impl Volume {
     /// The volume's own schedules and those that select it, by action and name.
     pub fn all_schedules(&self) -> impl Iterator<Item = (ScheduleKey, ScheduleSpec)> {
-        let snapshots =
-            self.schedules.snapshots.keys().map(|name| (ScheduleAction::Snapshot, name.clone()));
-        let backups =
-            self.schedules.backups.keys().map(|name| (ScheduleAction::Backup, name.clone()));
-        let drills = self.schedules.drills.keys().map(|name| (ScheduleAction::Drill, name.clone()));
-        snapshots
-            .chain(backups)
-            .chain(drills)
-            .filter_map(|key| self.schedule(&key).map(|spec| (key, spec)))
+        let Schedules { snapshots, backups, drills, .. } = &self.schedules;
+        let snapshots = snapshots.keys().map(|name| (ScheduleAction::Snapshot, name.clone()));
+        let backups = backups.keys().map(|name| (ScheduleAction::Backup, name.clone()));
+        let drills = drills.keys().map(|name| (ScheduleAction::Drill, name.clone()));
+        let keys = snapshots.chain(backups).chain(drills);
+        keys.filter_map(|key| self.schedule(&key).map(|spec| (key, spec)))
     }
 
     /// The names of the targets of the volume's backup schedules and of its protection.

@@ -47,9 +47,8 @@ impl Volume {
     }
 
     pub(in crate::catalogue) fn mark_recovered(&mut self, incarnation: Incarnation) {
-        let at_ms = incarnation
-            .recovered_ms()
-            .filter(|_| self.check_writable().is_ok() || self.is_in_trash());
+        let has_settings = self.check_writable().is_ok() || self.is_in_trash();
+        let at_ms = incarnation.recovered_ms().filter(|_| has_settings);
         self.settings.labels.extend(at_ms.map(|ms| (RECOVERED_LABEL.to_owned(), ms.to_string())));
         self.backups.is_protection_confirmed = false;
     }
@@ -72,10 +71,8 @@ impl Catalogue {
             self.drop_drill_job(view);
         }
         if self.feature_level() >= FeatureLevel::V5 {
-            for mut volume in self.select(|it| it.phase == LifecyclePhase::Active) {
-                volume.mark_recovered(incarnation);
-                self.volumes.put(volume);
-            }
+            let is_active = |it: &Volume| it.phase == LifecyclePhase::Active;
+            self.update_each(is_active, |it| it.mark_recovered(incarnation));
         }
     }
 }

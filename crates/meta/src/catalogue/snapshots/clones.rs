@@ -2,7 +2,7 @@
 
 use super::{NewClone, SnapshotRejection};
 use crate::{
-    Catalogue, CloneOrigin, CommandOutcome, Creation, Lineage, Rejected, ReplicaMember, Stripe,
+    Catalogue, CloneOrigin, CommandResult, Creation, Lineage, Rejected, ReplicaMember, Stripe,
     StripeRef, Volume, VolumeName, VolumeSource,
     catalogue::{IndexKey, repair_state::check_generation},
 };
@@ -114,9 +114,8 @@ impl Catalogue {
         check_generation(&held.set, generation)?;
         let is_new = !self.is_listed(member.replica) && self.dropped.get(member.replica).is_none();
         if !volume.stripe(stripe).is_some_and(|it| it.awaits_first_members()) || !is_new {
-            return Err(Rejected::Members(
-                "only a clone that has not started can be given a new first member".to_owned(),
-            ));
+            let cause = "only a clone that has not started can be given a new first member";
+            return Err(Rejected::Members(cause.to_owned()));
         }
         self.mark_dropped(stripe, held.set.members.drain(..).chain(held.set.learners.drain(..)));
         held.set.members.push(ReplicaMember { ready: false, ..member });
@@ -130,7 +129,7 @@ impl Catalogue {
         &mut self,
         id: SnapshotId,
         mut new: Creation,
-    ) -> Result<CommandOutcome, Rejected> {
+    ) -> CommandResult {
         let (snapshot, source) = self.usable_snapshot(id)?;
         if new.volume.size_bytes < snapshot.size_bytes {
             return Err(SnapshotRejection::TooSmall(snapshot.size_bytes).into());

@@ -140,12 +140,8 @@ impl Catalogue {
                 let stage = SnapshotStage::Ready(lsn);
                 let further = parts.iter().filter(|(part, _)| *part != id && part.whole() == id);
                 let further_lsns = further.map(|(part, lsn)| (part.place().index, *lsn)).collect();
-                self.snapshots.put(Snapshot {
-                    size_bytes,
-                    stage,
-                    further_lsns,
-                    ..snapshot.clone()
-                });
+                let ready = Snapshot { size_bytes, stage, further_lsns, ..snapshot.clone() };
+                self.snapshots.put(ready);
                 self.advance_schedule(&snapshot)?;
                 self.settle_retained(snapshot.volume);
             }
@@ -184,30 +180,25 @@ impl Catalogue {
                 false => BackupRejection::Copying(copy.name.clone()).into(),
             });
         }
-        if let Some(view) =
-            self.snapshot_view_of(snapshot.id).filter(|it| !it.jobs.backups.is_empty())
-        {
+        let view = self.snapshot_view_of(snapshot.id);
+        if let Some(view) = view.filter(|it| !it.jobs.backups.is_empty()) {
             return Err(BackupRejection::Uploading(view.name.clone()).into());
         }
-        if let Some(view) = self.snapshot_view_of(snapshot.id).filter(|it| it.attached.is_some()) {
+        if let Some(view) = view.filter(|it| it.attached.is_some()) {
             return Err(SnapshotRejection::Exported(view.name.clone()).into());
         }
-        match self.volume(snapshot.volume) {
-            Some(volume)
-                if volume.revert == Some(snapshot.id) && !volume.keeps_only_snapshots() =>
-            {
-                Err(SnapshotRejection::Busy(volume.name.clone()).into())
-            }
-            _ => Ok(()),
+        let reverts = |it: &&Volume| it.revert == Some(snapshot.id) && !it.keeps_only_snapshots();
+        match self.volume(snapshot.volume).filter(reverts) {
+            Some(volume) => Err(SnapshotRejection::Busy(volume.name.clone()).into()),
+            None => Ok(()),
         }
     }
 
     pub(super) fn forget_snapshots(&mut self, ids: &[SnapshotId]) -> Result<(), Rejected> {
         let mut volumes = BTreeSet::new();
         for &id in ids {
-            if let Some(deleted) =
-                self.snapshot(id).filter(|it| it.stage == SnapshotStage::Deleting)
-            {
+            let deleted = self.snapshot(id).filter(|it| it.stage == SnapshotStage::Deleting);
+            if let Some(deleted) = deleted {
                 volumes.insert(deleted.volume);
                 self.snapshots.remove(id);
             }
@@ -220,9 +211,7 @@ impl Catalogue {
         let (_, mut volume) = self.usable_snapshot(id)?;
         volume.check_writable()?;
         volume.check_no_inflow()?;
-        if let Some(attached) = volume.attached {
-            return Err(Rejected::Attached(volume.reported_node(attached)));
-        }
+        volume.check_detached()?;
         // A snapshot that was requested earlier must not capture the reverted data.
         if volume.revert.is_some_and(|other| other != id) || self.is_creating_snapshot(volume.id) {
             return Err(SnapshotRejection::Busy(volume.name).into());
@@ -239,10 +228,9 @@ impl Catalogue {
         snapshot: SnapshotId,
         succeeded: bool,
     ) -> Result<(), Rejected> {
-        let mut held = self.active(volume)?;
         // Accept only the current engine's report, because clients may have written since an
         // earlier engine's revert.
-        held.check_epoch(epoch)?;
+        let mut held = self.reported_by(volume, epoch)?;
         if held.revert.take_if(|target| *target == snapshot).is_some() {
             held.reverted_to = succeeded.then_some(snapshot);
             if succeeded || self.feature_level() < crate::FeatureLevel::V6 {

@@ -91,8 +91,7 @@ impl Catalogue {
         complete: bool,
     ) -> Result<(), Rejected> {
         let id = stripe.volume();
-        let mut volume = self.active(id)?;
-        volume.check_epoch(epoch)?;
+        let mut volume = self.reported_by(id, epoch)?;
         if !volume.snapshots_unchecked {
             return Ok(());
         }

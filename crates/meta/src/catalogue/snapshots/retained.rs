@@ -1,7 +1,7 @@
 //! Retained volumes: deleted volumes that are kept because they still have snapshots.
 
 use crate::{
-    Catalogue, CommandOutcome, Rejected, Snapshot, SnapshotStage, Volume,
+    Catalogue, CommandResult, Snapshot, SnapshotStage, Volume,
     catalogue::{IndexKey, RoleChange},
 };
 use holdfast_types::{SnapshotId, VolumeId};
@@ -9,7 +9,7 @@ use holdfast_types::{SnapshotId, VolumeId};
 impl Catalogue {
     /// Deletes a volume that has snapshots: it loses its name and its schedules, but not its
     /// replicas.
-    pub(crate) fn retain_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
+    pub(crate) fn retain_volume(&mut self, id: VolumeId) -> CommandResult {
         let mut volume = self.active(id)?;
         if !volume.keeps_only_snapshots() {
             // Request a snapshot check for a restore or standby, because the check deletes its
@@ -46,13 +46,8 @@ impl Catalogue {
     /// Deletes a retained volume with its last snapshot. Until then, its head is reverted to the
     /// newest snapshot, so that it holds no space of its own.
     pub(super) fn settle_retained(&mut self, id: VolumeId) {
-        let Some(mut volume) = self.volume(id).filter(|it| it.keeps_only_snapshots()).cloned()
-        else {
-            return;
-        };
-        if volume.snapshots_unchecked {
-            return;
-        }
+        let can_settle = |it: &&Volume| it.keeps_only_snapshots() && !it.snapshots_unchecked;
+        let Some(mut volume) = self.volume(id).filter(can_settle).cloned() else { return };
         let is_needed =
             |it: &Snapshot| it.stage != SnapshotStage::Deleting || self.is_pinned(it.id);
         if !self.snapshots_of(id).any(is_needed) {
