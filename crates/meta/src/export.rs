@@ -79,6 +79,17 @@ struct ExportInput {
 }
 
 impl CatalogueExport {
+    /// An undated export of a node's `state`, unless its catalogue has no cluster id yet.
+    pub(crate) fn of(
+        state: ReplicatedState,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> Option<Self> {
+        let (cluster, log_index) =
+            (state.catalogue.cluster()?, state.last.map_or(0, |it| it.index));
+        Some(Self { cluster, written: String::new(), node, incarnation, log_index, state })
+    }
+
     /// The exported catalogue.
     #[must_use]
     pub fn catalogue(&self) -> &Catalogue {
@@ -121,13 +132,10 @@ impl CatalogueExport {
             volumes: catalogue.stripes().map(StripeRef::summary).collect(),
             catalogue: hex::encode(snapshot::encode(&self.state)),
         };
+        let encoded = serde_json::to_string_pretty(&written)
+            .and_then(|text| Ok((text, serde_json::to_value(&written)?)));
         let (text, value) =
-            match (serde_json::to_string_pretty(&written), serde_json::to_value(&written)) {
-                (Ok(text), Ok(value)) => (text, value),
-                (Err(error), _) | (_, Err(error)) => {
-                    unreachable!("plain data always encodes: {error}")
-                }
-            };
+            encoded.unwrap_or_else(|error| unreachable!("plain data always encodes: {error}"));
         let Some(open) = text.strip_suffix("\n}") else {
             unreachable!("a pretty-printed object with fields ends in a newline and a brace")
         };

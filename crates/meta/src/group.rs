@@ -44,11 +44,8 @@ use crate::{Catalogue, CatalogueExport, Command, CommandOutcome, FeatureLevel, R
 use holdfast_types::{ClusterId, NodeId};
 use inner::GroupInner;
 use parking_lot::Mutex;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
+use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -161,7 +158,7 @@ impl MetaGroup {
         within: Duration,
     ) -> Result<CommandOutcome, ProposeError> {
         const APPLY_MAX: Duration = Duration::from_millis(250);
-        Ok(self.inner.commit(command, within, APPLY_MAX).await?.outcome)
+        self.inner.commit(command, within, APPLY_MAX).await.map(|(outcome, _)| outcome)
     }
 
     /// Answers a message of another node's [`Transport`]. Takes at most some seconds. `supported`
@@ -193,7 +190,10 @@ impl MetaGroup {
     /// The nodes that keep the cluster from the newest level of this release. Below that level,
     /// this asks every node.
     pub async fn level_blockers(&self) -> Vec<Blocker> {
-        self.inner.level_blockers().await
+        match self.feature_level() < FeatureLevel::NEWEST {
+            true => self.inner.blockers(FeatureLevel::NEWEST).await,
+            false => Vec::new(),
+        }
     }
 
     /// Raises the feature level as far as all nodes support, regardless of the manual policy. The
@@ -347,7 +347,12 @@ impl MetaGroup {
     /// Returns when this process has yielded to another that runs as the same node with a copy of
     /// its data. The caller must then exit.
     pub async fn is_second(&self) -> MetaError {
-        self.inner.wait_until_duplicate().await
+        let mut first = self.inner.shared.first.subscribe();
+        match first.wait_for(Option::is_some).await.map(|at| at.clone()) {
+            Ok(Some(address)) => self.inner.shared.duplicate_instance_error(address),
+            // The wait cannot fail, because `self` owns the sender.
+            _ => std::future::pending().await,
+        }
     }
 
     /// Returns when a recovered group has superseded this one, and Raft has stopped. Reopening
@@ -383,8 +388,7 @@ impl MetaGroup {
             true => !status.voters.contains(&node) && status.leader != Some(node),
             false => !status.changing && !status.addresses.contains_key(&node),
         };
-        let gone = status.wait_for(left);
-        match tokio::time::timeout_at(until, gone).await {
+        match tokio::time::timeout_at(until, status.wait_for(left)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
         }

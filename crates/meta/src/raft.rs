@@ -53,6 +53,13 @@ pub(crate) struct Proposal {
     pub(crate) command: Command,
 }
 
+impl Proposal {
+    /// A proposal with a new idempotency key.
+    pub(crate) fn new(since: u64, command: Command) -> Self {
+        Self { request: RequestId::random(), since, command }
+    }
+}
+
 openraft::declare_raft_types!(
     /// The type configuration for openraft.
     pub(crate) Types:

@@ -50,11 +50,8 @@ pub fn load(dir: &Path, node: NodeId) -> Result<Option<SurvivingState>, MetaErro
     let ReplayedState { state, unconfirmed } = store.replay_log()?;
     let incarnation: Incarnation = store.get(crate::store::key::INCARNATION)?.unwrap_or_default();
     store.close();
-    let Some(cluster) = state.catalogue.cluster() else { return Ok(None) };
-    let log_index = state.last.map_or(0, |last| last.index);
-    let export =
-        CatalogueExport { cluster, written: String::new(), node, incarnation, log_index, state };
-    Ok(Some(SurvivingState { export, unconfirmed }))
+    let export = CatalogueExport::of(state, node, incarnation);
+    Ok(export.map(|export| SurvivingState { export, unconfirmed }))
 }
 
 impl CatalogueExport {
@@ -100,14 +97,11 @@ pub fn catalogue_from_labels(
     node: NodeId,
     found: &[FoundDisk],
 ) -> Result<Option<CatalogueExport>, Rejected> {
-    let replica_labels = found
-        .iter()
-        .flat_map(|disk| &disk.replicas)
-        .filter_map(|reported| reported.replica_label.as_ref());
-    let newest = replica_labels.max_by_key(|replica_label| replica_label.rank());
-    let cluster = newest.map_or_else(ClusterId::random, |replica_label| replica_label.cluster);
+    let reports = found.iter().flat_map(|disk| &disk.replicas);
+    let newest = reports.filter_map(|it| it.replica_label.as_ref()).max_by_key(|it| it.rank());
+    let cluster = newest.map_or_else(ClusterId::random, |it| it.cluster);
     let is_ours = |reported: &&LabelReport| {
-        reported.replica_label.as_ref().is_none_or(|replica_label| replica_label.cluster == cluster)
+        reported.replica_label.as_ref().is_none_or(|it| it.cluster == cluster)
     };
     let mut catalogue = Catalogue::default();
     catalogue.apply(&Command::InitCluster { cluster })?;
@@ -124,10 +118,8 @@ pub fn catalogue_from_labels(
     // If two volumes have the same name, a retained volume loses it. Otherwise, the more recently
     // used volume keeps it.
     let is_retained = |reported: &LabelReport| {
-        reported
-            .replica_label
-            .as_ref()
-            .is_some_and(|it| it.lineage.retained || it.lineage.trash_version % 2 == 1)
+        let label = reported.replica_label.as_ref();
+        label.is_some_and(|it| it.lineage.retained || it.lineage.trash_version % 2 == 1)
     };
     all.sort_by_key(|(_, reported)| {
         (is_retained(reported), std::cmp::Reverse(reported.promised), reported.replica)
@@ -149,16 +141,9 @@ pub fn catalogue_from_labels(
             catalogue.apply(&restore)?;
         }
     }
-    let incarnation = newest.map_or(Incarnation::FIRST, |replica_label| replica_label.incarnation);
+    let incarnation = newest.map_or(Incarnation::FIRST, |it| it.incarnation);
     let state = ReplicatedState { catalogue: Arc::new(catalogue), ..ReplicatedState::default() };
-    Ok(Some(CatalogueExport {
-        cluster,
-        written: String::new(),
-        node,
-        incarnation,
-        log_index: 0,
-        state,
-    }))
+    Ok(CatalogueExport::of(state, node, incarnation))
 }
 
 /// Returns the other voters that respond, each with whether it is an active member of a working
@@ -193,9 +178,8 @@ pub async fn probe_voters(
 /// an earlier recovery may lie in the future, and only the replicas on these disks may know of it.
 pub fn earliest<'a>(found: impl IntoIterator<Item = &'a FoundDisk>) -> Duration {
     let seen = found.into_iter().flat_map(|disk| &disk.replicas).map(|reported| {
-        reported.promised.get().max(
-            reported.replica_label.as_ref().map_or(0, |replica_label| replica_label.incarnation.0),
-        )
+        let labelled = reported.replica_label.as_ref().map_or(0, |it| it.incarnation.0);
+        reported.promised.get().max(labelled)
     });
     Duration::from_micros(seen.max().unwrap_or(0).saturating_add(EPOCHS_UNKNOWN))
 }
@@ -226,14 +210,8 @@ pub fn rebuild(
     let jitter = uuid::Uuid::new_v4().as_u128() as u64 % JITTER_MICROS;
     let incarnation = Incarnation(above.max(now.as_micros() as u64) + jitter);
     let state = begin(export, node, incarnation);
-    MetaStore::replace(
-        dir,
-        node,
-        export.cluster,
-        incarnation,
-        &state,
-        &format!("before-{incarnation}"),
-    )?;
+    let suffix = format!("before-{incarnation}");
+    MetaStore::replace(dir, node, export.cluster, incarnation, &state, &suffix)?;
     Ok(incarnation)
 }
 

@@ -26,10 +26,11 @@ mod tests;
 
 pub(crate) use error::StoreError;
 pub(crate) use log::LogStore;
-pub(crate) use machine::StateMachine;
+pub(crate) use machine::{StateMachine, as_snapshot};
 pub(crate) use reset::ReplayedState;
 
 use crate::MetaError;
+use crate::raft::{LogId, repr::LogIdRepr};
 use database::{CACHE_BYTES, DatabaseHandle};
 use error::DatabaseError;
 use file::FreeSpaceGate;
@@ -207,7 +208,7 @@ impl MetaStore {
         &self,
         key: &'static str,
     ) -> Result<Option<T>, StoreError> {
-        let bytes = self.get_bytes(key)?;
+        let bytes = self.read(|txn| get_bytes(txn, key))?;
         let decode = |bytes: Vec<u8>| value::decode(&bytes);
         bytes.map(decode).transpose().map_err(|cause| self.error(format!("{key}: {cause}")))
     }
@@ -218,18 +219,13 @@ impl MetaStore {
         key: &'static str,
         value: &T,
     ) -> Result<(), StoreError> {
-        let bytes = value::encode(value);
-        self.write(Durability::Immediate, |txn| {
-            txn.open_table(SINGLETONS)?.insert(key, bytes.as_slice())?;
-            Ok(())
-        })
+        let values = [(key, value::encode(value))];
+        self.write(Durability::Immediate, |txn| insert_all(txn, &values))
     }
 
-    fn get_bytes(&self, key: &'static str) -> Result<Option<Vec<u8>>, StoreError> {
-        self.read(|txn| {
-            let table = txn.open_table(SINGLETONS)?;
-            Ok(table.get(key)?.map(|value| value.value().to_vec()))
-        })
+    /// Reads the log id under a name from [`key`].
+    fn log_id(&self, key: &'static str) -> Result<Option<LogId>, StoreError> {
+        Ok(self.get::<LogIdRepr>(key)?.map(Into::into))
     }
 
     fn read<T>(
@@ -269,6 +265,17 @@ impl MetaStore {
     fn error(&self, cause: impl Display) -> StoreError {
         StoreError::new(&self.path, cause)
     }
+}
+
+/// The encoded value under a name from [`key`].
+fn get_bytes(txn: &redb::ReadTransaction, key: &str) -> Result<Option<Vec<u8>>, redb::Error> {
+    Ok(txn.open_table(SINGLETONS)?.get(key)?.map(|value| value.value().to_vec()))
+}
+
+/// Stores encoded values under their names from [`key`].
+fn insert_all(txn: &WriteTransaction, values: &[(&str, Vec<u8>)]) -> Result<(), redb::Error> {
+    let mut table = txn.open_table(SINGLETONS)?;
+    Ok(values.iter().try_for_each(|(key, bytes)| table.insert(key, bytes.as_slice()).map(drop))?)
 }
 
 /// Builds the file under a temporary name and renames it, so that a crash never leaves a partial

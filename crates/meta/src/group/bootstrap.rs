@@ -78,13 +78,11 @@ impl Acceptor {
     }
 
     fn reach(&mut self, ballot: Ballot) -> Result<(), Ballot> {
-        match self.promised {
-            Some(higher) if higher > ballot => Err(higher),
-            _ => {
-                self.promised = Some(ballot);
-                Ok(())
-            }
+        if let Some(higher) = self.promised.filter(|it| *it > ballot) {
+            return Err(higher);
         }
+        self.promised = Some(ballot);
+        Ok(())
     }
 }
 

@@ -11,7 +11,6 @@ use holdfast_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// The probe interval of a node that is listed at a wrong address, or knows no leader.
@@ -159,14 +158,10 @@ impl GroupInner {
     async fn announce(&self, others: BTreeMap<NodeId, String>, failures: &mut Vec<String>) -> bool {
         let here = &self.shared.config.advertise;
         let join = || GroupRequest::Join { address: here.clone() };
-        let mut asked = JoinSet::new();
-        for (id, at) in others.clone() {
-            let (shared, join) = (self.shared.clone(), join());
-            asked.spawn(async move { shared.ask(Some(id), &at, join, PROBE_TIMEOUT).await });
-        }
+        let mut asked = self.shared.ask_each(others.clone(), join, PROBE_TIMEOUT);
         let (mut joined, mut leader) = (false, None);
         while let Some(answered) = asked.join_next().await {
-            match answered {
+            match answered.map(|(_, _, answer)| answer) {
                 Ok(Ok(GroupResponse::Joined)) => joined = true,
                 Ok(Ok(GroupResponse::NotLeader(Some(redirect)))) => leader = Some(redirect),
                 Ok(Err(error)) => failures.push(error.to_string()),
@@ -228,17 +223,11 @@ impl NetworkContext {
         at: Vec<String>,
         within: Duration,
     ) -> (Vec<(String, Discovery)>, Vec<String>) {
-        let mut asked = JoinSet::new();
-        for at in at {
-            let shared = self.clone();
-            asked.spawn(async move {
-                let answer = shared.ask(None, &at, GroupRequest::Discover, within).await;
-                (at, answer)
-            });
-        }
+        let anyone = at.into_iter().map(|at| (None::<NodeId>, at));
+        let mut asked = self.ask_each(anyone, || GroupRequest::Discover, within);
         let (mut found, mut silent) = (Vec::new(), Vec::new());
         while let Some(answered) = asked.join_next().await {
-            match answered {
+            match answered.map(|(_, at, answer)| (at, answer)) {
                 Ok((at, Ok(GroupResponse::Discovered(discovery)))) => found.push((at, discovery)),
                 Ok((at, Ok(other))) => silent.push(format!("{at}: unexpected reply: {other:?}")),
                 Ok((_, Err(error))) => silent.push(error.to_string()),

@@ -14,8 +14,8 @@ use crate::raft::{RaftId, Vote};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use tokio::{sync::watch, task::JoinSet};
 
 /// The longest wait for a vote, and the limit of the backoff.
 const VOTE_MAX: Duration = Duration::from_secs(5);
@@ -146,20 +146,16 @@ impl GroupInner {
         let (me, voters) = (self.me(), self.voters());
         let (vote, last) =
             (Vote::new(term, RaftId(me)), self.raft.data_metrics().borrow().last_log);
-        let mut asked = JoinSet::new();
-        for (id, address) in self.members() {
-            if id != me && voters.contains(&id) {
-                let request = GroupRequest::Vote { vote: vote.into(), last: last.map(Into::into) };
-                let shared = self.shared.clone();
-                asked.spawn(async move { shared.ask(Some(id), &address, request, within).await });
-            }
-        }
+        let others = self.members().into_iter().filter(|(id, _)| *id != me && voters.contains(id));
+        let request = || GroupRequest::Vote { vote: vote.into(), last: last.map(Into::into) };
+        let mut asked = self.shared.ask_each(others, request, within);
         let mut missing = voters.len() / 2;
         while missing > 0
             && let Some(answer) = asked.join_next().await
         {
-            missing -=
-                usize::from(matches!(answer, Ok(Ok(GroupResponse::Voted { granted: true, .. }))));
+            if let Ok((_, _, Ok(GroupResponse::Voted { granted: true, .. }))) = answer {
+                missing -= 1;
+            }
         }
         missing == 0
     }

@@ -12,7 +12,6 @@ use openraft::BasicNode;
 use openraft::error::{InitializeError, RaftError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// How long one seed may take to answer.
@@ -49,11 +48,10 @@ pub(super) fn with_failures(cause: &str, failures: &[String]) -> String {
 
 impl GroupInner {
     pub(crate) async fn form_or_join(&self, seeds: Vec<String>) -> Result<(), MetaError> {
-        let seeds: BTreeSet<String> = match seeds.is_empty() {
-            true => BTreeSet::from([self.shared.config.advertise.clone()]),
-            false => seeds.into_iter().collect(),
-        };
-        let seeds: Vec<String> = seeds.into_iter().collect();
+        let mut seeds = Vec::from_iter(BTreeSet::from_iter(seeds));
+        if seeds.is_empty() {
+            seeds.push(self.shared.config.advertise.clone());
+        }
         self.add_contacts(seeds.iter().cloned());
         self.bootstrap.lock().await.seeds = Some(seeds.clone());
         let founding = self.bootstrap.lock().await.founding.clone();
@@ -191,19 +189,16 @@ impl GroupInner {
     async fn ask_all(
         &self,
         seeds: &[String],
-        request: impl Fn(usize) -> GroupRequest,
+        request: impl Fn() -> GroupRequest,
     ) -> (Vec<GroupResponse>, Vec<String>) {
-        let mut asked = JoinSet::new();
         let others = seeds.iter().filter(|seed| **seed != self.shared.config.advertise);
-        for (i, seed) in others.enumerate() {
-            let (shared, seed, request) = (self.shared.clone(), seed.clone(), request(i));
-            asked.spawn(async move { shared.ask(None, &seed, request, SEED_TIMEOUT).await });
-        }
+        let anyone = others.map(|seed| (None, seed.clone()));
+        let mut asked = self.shared.ask_each(anyone, request, SEED_TIMEOUT);
         let (mut answers, mut silent) = (Vec::new(), Vec::new());
         while let Some(answer) = asked.join_next().await {
             match answer {
-                Ok(Ok(answer)) => answers.push(answer),
-                Ok(Err(error)) => silent.push(error.to_string()),
+                Ok((_, _, Ok(answer))) => answers.push(answer),
+                Ok((_, _, Err(error))) => silent.push(error.to_string()),
                 Err(error) => tracing::debug!(%error, "the task that probes a seed failed"),
             }
         }
@@ -254,7 +249,7 @@ impl GroupInner {
         // The proposer persists its own promise before any other node sees the ballot, so that no
         // ballot is ever used for two proposals.
         let own = self.vote_on_founding(me, seeds, |acceptor| self.promise(acceptor, ballot)).await;
-        let prepare = |_| GroupRequest::Prepare { seeds: seeds.to_vec(), ballot };
+        let prepare = || GroupRequest::Prepare { seeds: seeds.to_vec(), ballot };
         let (mut answers, silent) = self.ask_all(seeds, prepare).await;
         answers.push(own);
         let mut promises = Promises::default();
@@ -278,25 +273,17 @@ impl GroupInner {
         }
         let voters = voters_wanted(self.shared.config.voters, count);
         let founding = promises.proposal(ClusterId::random(), voters);
-        let own = self
-            .vote_on_founding(me, seeds, |acceptor| {
-                acceptor.accept(ballot, founding.clone())?;
-                Ok(GroupResponse::Accepted { node: me })
-            })
-            .await;
-        let accept = |_| {
-            let founding = founding.clone();
-            GroupRequest::Accept { seeds: seeds.to_vec(), ballot, founding }
-        };
+        let own =
+            self.vote_on_founding(me, seeds, |it| self.accept(it, ballot, founding.clone())).await;
+        let accept =
+            || GroupRequest::Accept { seeds: seeds.to_vec(), ballot, founding: founding.clone() };
         let (mut answers, _) = self.ask_all(seeds, accept).await;
         answers.push(own);
-        let accepted: BTreeSet<_> = answers
-            .into_iter()
-            .filter_map(|answer| match answer {
-                GroupResponse::Accepted { node } => Some(node),
-                _ => None,
-            })
-            .collect();
+        let acceptor = |answer| match answer {
+            GroupResponse::Accepted { node } => Some(node),
+            _ => None,
+        };
+        let accepted: BTreeSet<_> = answers.into_iter().filter_map(acceptor).collect();
         if accepted.len() < majority {
             return Ok(Err(NoQuorum::Accept { count: accepted.len(), seeds: seeds.len() }));
         }

@@ -1,24 +1,22 @@
 //! Handles requests from other nodes.
 
 use super::Incarnation;
-use super::bootstrap::{Acceptor, Ballot, InitialVoter};
+use super::bootstrap::{Acceptor, Ballot, InitialMembership, InitialVoter};
 use super::inner::GroupInner;
 use super::level::Trigger;
-use super::message::{
-    self, AppendResultRepr, Envelope, GroupRequest, GroupResponse, RefusalReason,
-};
+use super::message::{self, Envelope, GroupRequest, GroupResponse, RefusalReason};
 use super::network::ISOLATED;
 use super::peer_history::{self, ReportedRaftState};
 use super::receive::ChunkOutcome;
 use crate::FeatureLevel;
-use crate::raft::repr::{EntryRepr, LogIdRepr};
+use crate::raft::repr::{EntryRepr, LogIdRepr, VoteRepr};
 use crate::raft::{Entry, LogId, Proposal, RaftId, Types};
-use crate::store::key;
+use crate::store::{as_snapshot, key};
 use holdfast_types::NodeId;
 use openraft::error::{CheckIsLeaderError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
-use openraft::{BasicNode, ChangeMembers, Snapshot, SnapshotMeta};
-use std::{collections::BTreeMap, io::Cursor, time::Duration};
+use openraft::{BasicNode, ChangeMembers};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
 /// How long a leader waits for a proposal or membership change before it reports an unknown
@@ -26,6 +24,7 @@ use tokio::time::Instant;
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of voters and learners, which equals the catalogue's node limit.
 const MEMBERS_MAX: usize = 1024;
+const RUNS_TWICE: &str = "another process is running with this node's id";
 
 impl GroupInner {
     /// The answer to another node's request.
@@ -33,12 +32,8 @@ impl GroupInner {
         let decoded = Incarnation::strip_from(request);
         let decoded = decoded.and_then(|(theirs, request)| Ok((theirs, message::decode(request)?)));
         let answer = match decoded {
-            Ok(_) if *self.stop.borrow() => {
-                GroupResponse::Refused(RefusalReason::Stopped("it was shut down".to_owned()))
-            }
-            Ok(_) if self.shared.first.borrow().is_some() => GroupResponse::Refused(
-                RefusalReason::Stopped("another process is running with this node's id".to_owned()),
-            ),
+            Ok(_) if *self.stop.borrow() => stopped("it was shut down"),
+            Ok(_) if self.shared.first.borrow().is_some() => stopped(RUNS_TWICE),
             Ok((theirs, envelope)) => match self.check(theirs, supported, &envelope) {
                 Ok(()) => self.answer(envelope.from, supported, envelope.request).await,
                 Err(refused) => GroupResponse::Refused(refused),
@@ -55,27 +50,7 @@ impl GroupInner {
         supported: FeatureLevel,
         envelope: &Envelope,
     ) -> Result<(), RefusalReason> {
-        let members_only = match envelope.request {
-            GroupRequest::Discover
-            | GroupRequest::Prepare { .. }
-            | GroupRequest::Accept { .. }
-            | GroupRequest::Process
-            | GroupRequest::Support => false,
-            GroupRequest::Append { .. }
-            | GroupRequest::Vote { .. }
-            | GroupRequest::Snapshot { .. }
-            | GroupRequest::Propose(_)
-            | GroupRequest::ReadPoint
-            | GroupRequest::Join { .. }
-            | GroupRequest::Fetch { .. }
-            | GroupRequest::Succeed
-            | GroupRequest::Recall
-            | GroupRequest::Observe { .. }
-            | GroupRequest::Presence
-            | GroupRequest::Holders
-            | GroupRequest::LogIdAt { .. }
-            | GroupRequest::RaiseLevel { .. } => true,
-        };
+        let members_only = !envelope.request.is_open_to_all();
         let mine = *self.shared.cluster.borrow();
         if members_only && (mine.is_none() || envelope.cluster != mine) {
             return Err(RefusalReason::OtherCluster(mine));
@@ -88,16 +63,12 @@ impl GroupInner {
         }
         // Only Raft traffic shows that a newer group has this node as a member. Other requests may
         // come from a trial recovery of a copy, while this group still works.
-        if matches!(
-            envelope.request,
-            GroupRequest::Append { .. } | GroupRequest::Vote { .. } | GroupRequest::Snapshot { .. }
-        ) {
+        if envelope.request.is_raft() {
             self.shared.observe_group(theirs);
         }
         if self.shared.later.borrow().is_some() {
-            return Err(RefusalReason::Stopped(
-                "it is leaving a metadata group that was replaced by a recovery".to_owned(),
-            ));
+            let cause = "it is leaving a metadata group that was replaced by a recovery";
+            return Err(RefusalReason::Stopped(cause.to_owned()));
         }
         if members_only && theirs != *self.shared.incarnation.borrow() {
             return Err(RefusalReason::Superseded);
@@ -117,24 +88,15 @@ impl GroupInner {
         supported: FeatureLevel,
         request: GroupRequest,
     ) -> GroupResponse {
+        let recalled = |last| peer_history::answer(ReportedRaftState { last, vote: None });
         match request {
             // This node's term rises while it is isolated, and an answer would depose the leader.
-            GroupRequest::Append { .. }
-            | GroupRequest::Vote { .. }
-            | GroupRequest::Snapshot { .. }
-                if self.shared.is_isolated() =>
-            {
-                stopped(ISOLATED)
-            }
+            _ if request.is_raft() && self.shared.is_isolated() => stopped(ISOLATED),
             GroupRequest::Succeed => self.succeed(from).await,
             GroupRequest::Append { vote, prev, entries, commit } => {
-                let rpc = match append_request(prev, entries) {
-                    Ok((prev_log_id, entries)) => AppendEntriesRequest {
-                        vote: vote.into(),
-                        prev_log_id,
-                        entries,
-                        leader_commit: commit.map(Into::into),
-                    },
+                let leader_commit = commit.map(Into::into);
+                let rpc = match append_request(vote, prev, entries) {
+                    Ok(rpc) => AppendEntriesRequest { leader_commit, ..rpc },
                     Err(refused) => return GroupResponse::Refused(refused),
                 };
                 // A leader stores an entry before it sends it.
@@ -155,16 +117,7 @@ impl GroupInner {
                         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                             self.shared.leader_contact.note();
                         }
-                        GroupResponse::Appended(match response {
-                            AppendEntriesResponse::Success => AppendResultRepr::Success,
-                            AppendEntriesResponse::PartialSuccess(upto) => {
-                                AppendResultRepr::Partial(upto.map(Into::into))
-                            }
-                            AppendEntriesResponse::Conflict => AppendResultRepr::Conflict,
-                            AppendEntriesResponse::HigherVote(vote) => {
-                                AppendResultRepr::HigherVote(vote.into())
-                            }
-                        })
+                        GroupResponse::Appended(response.into())
                     }
                     Err(error) => stopped(error),
                 }
@@ -192,16 +145,15 @@ impl GroupInner {
                     self.receiving.lock().await.receive_chunk(&id, offset, &data, done).await;
                 // Use the log position inside the snapshot and ignore the request's, because a
                 // restart can read only the former.
-                let (bytes, last_log_id, last_membership) = match piece {
+                let (bytes, position) = match piece {
                     ChunkOutcome::Kept => return GroupResponse::Received { vote },
                     ChunkOutcome::Misplaced => return GroupResponse::Misplaced,
                     ChunkOutcome::Bad(cause) => {
                         return GroupResponse::Refused(RefusalReason::Malformed(cause));
                     }
-                    ChunkOutcome::Complete(bytes, last, membership) => (bytes, last, membership),
+                    ChunkOutcome::Complete(bytes, last, membership) => (bytes, (last, membership)),
                 };
-                let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id: id };
-                let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) };
+                let snapshot = as_snapshot(id, bytes, position);
                 match self.raft.install_full_snapshot(vote.into(), snapshot).await {
                     Ok(response) => GroupResponse::Received { vote: response.vote.into() },
                     Err(error) => stopped(error),
@@ -210,7 +162,7 @@ impl GroupInner {
             GroupRequest::Propose(proposal) => self.propose_here(proposal, LEADER_TIMEOUT).await,
             GroupRequest::ReadPoint => self.read_point_here(LEADER_TIMEOUT).await,
             GroupRequest::Join { .. } if from == self.me() => {
-                GroupResponse::Unsure("another process is running with this node's id".to_owned())
+                GroupResponse::Unsure(RUNS_TWICE.to_owned())
             }
             GroupRequest::Join { address } => {
                 self.record_address(from, &address);
@@ -221,10 +173,7 @@ impl GroupInner {
                 self.serve_observer(next).await
             }
             GroupRequest::Presence => GroupResponse::Presence(self.presence.lock().clone()),
-            GroupRequest::LogIdAt { index } => peer_history::answer(ReportedRaftState {
-                last: self.log_id_at(index).await,
-                vote: None,
-            }),
+            GroupRequest::LogIdAt { index } => recalled(self.log_id_at(index).await),
             GroupRequest::Support => GroupResponse::Support(self.own_support()),
             GroupRequest::Holders => self.report_holders(),
             GroupRequest::RaiseLevel { without } => {
@@ -233,24 +182,19 @@ impl GroupInner {
             GroupRequest::Fetch { index, id, offset } => self.part(index, &id, offset).await,
             // A second process with this node's id learns whether this one is an outdated copy.
             GroupRequest::Recall if from == self.me() => {
-                let last = self.lost_log_id.or(self.rolled_back_from.get().copied());
-                peer_history::answer(ReportedRaftState { last, vote: None })
+                recalled(self.lost_log_id.or(self.rolled_back_from.get().copied()))
             }
             GroupRequest::Recall => peer_history::answer(self.shared.peer_history.of(from)),
             GroupRequest::Process => GroupResponse::Process {
                 process: self.shared.process,
                 counts: self.is_active_member(),
             },
-            GroupRequest::Discover => GroupResponse::Discovered(self.discovery().await),
+            GroupRequest::Discover => self.discovery(&*self.bootstrap.lock().await),
             GroupRequest::Prepare { seeds, ballot } => {
                 self.vote_on_founding(from, &seeds, |acceptor| self.promise(acceptor, ballot)).await
             }
             GroupRequest::Accept { seeds, ballot, founding } => {
-                self.vote_on_founding(from, &seeds, |acceptor| {
-                    acceptor.accept(ballot, founding)?;
-                    Ok(GroupResponse::Accepted { node: self.me() })
-                })
-                .await
+                self.vote_on_founding(from, &seeds, |it| self.accept(it, ballot, founding)).await
             }
         }
     }
@@ -310,7 +254,7 @@ impl GroupInner {
         if held.is_none() && members.len() >= MEMBERS_MAX {
             let text =
                 format!("the metadata group already has the maximum of {MEMBERS_MAX} members");
-            return GroupResponse::Refused(RefusalReason::Stopped(text));
+            return stopped(text);
         }
         let node_entry = BTreeMap::from([(RaftId(node), BasicNode { addr: address.clone() })]);
         let change = match held {
@@ -340,6 +284,16 @@ impl GroupInner {
         Ok(GroupResponse::Promised { node: self.me(), founder, accepted })
     }
 
+    /// Handles an accept request.
+    pub(crate) fn accept(
+        &self,
+        acceptor: &mut Acceptor,
+        ballot: Ballot,
+        founding: InitialMembership,
+    ) -> Result<GroupResponse, Ballot> {
+        acceptor.accept(ballot, founding).map(|()| GroupResponse::Accepted { node: self.me() })
+    }
+
     /// Runs one step of the acceptor, and persists its state before replying (I8).
     pub(crate) async fn vote_on_founding(
         &self,
@@ -348,35 +302,19 @@ impl GroupInner {
         step: impl FnOnce(&mut Acceptor) -> Result<GroupResponse, Ballot>,
     ) -> GroupResponse {
         let mut bootstrap = self.bootstrap.lock().await;
-        let cluster = *self.shared.cluster.borrow();
-        if cluster.is_some() {
-            let founding = bootstrap.founding.clone();
-            drop(bootstrap);
-            let (node, members) = (self.me(), self.member_addresses());
-            let incarnation = *self.shared.incarnation.borrow();
-            return GroupResponse::Discovered(message::Discovery {
-                node,
-                cluster,
-                members,
-                founding,
-                incarnation,
-            });
+        if self.shared.cluster.borrow().is_some() {
+            return self.discovery(&bootstrap);
         }
         if self.shared.config.only_joins {
-            let cause = "it holds volumes of an existing cluster and will not form a new one";
-            return GroupResponse::Refused(RefusalReason::Stopped(cause.to_owned()));
+            return stopped("it holds volumes of an existing cluster and will not form a new one");
         }
         if self.shared.config.bootstrap_mode == super::BootstrapMode::Never {
-            return GroupResponse::Refused(RefusalReason::Stopped(
-                "it is configured not to form a cluster".to_owned(),
-            ));
+            return stopped("it is configured not to form a cluster");
         }
         match &bootstrap.seeds {
             Some(mine) if mine == seeds => {}
             Some(mine) => return GroupResponse::Refused(RefusalReason::OtherSeeds(mine.clone())),
-            None => {
-                return GroupResponse::Refused(RefusalReason::Stopped("it is starting".to_owned()));
-            }
+            None => return stopped("it is starting"),
         }
         if proposer != self.me() {
             bootstrap.heard = Some(Instant::now());
@@ -387,14 +325,11 @@ impl GroupInner {
             Err(higher) => return GroupResponse::Preempted(higher),
         };
         let stored = acceptor.clone();
-        let saved = self.store.run(move |store| store.put(key::BALLOT, &stored)).await;
-        match saved {
-            Ok(()) => {
-                bootstrap.acceptor = acceptor;
-                answer
-            }
-            Err(error) => GroupResponse::Refused(RefusalReason::Stopped(error.to_string())),
+        if let Err(error) = self.store.run(move |store| store.put(key::BALLOT, &stored)).await {
+            return stopped(error);
         }
+        bootstrap.acceptor = acceptor;
+        answer
     }
 }
 
@@ -402,17 +337,18 @@ pub(super) fn stopped(error: impl std::fmt::Display) -> GroupResponse {
     GroupResponse::Refused(RefusalReason::Stopped(error.to_string()))
 }
 
-/// Converts the entries of an append, and checks that their indexes are consecutive.
+/// Converts an append without its commit index, and checks that its entries are consecutive.
 pub(super) fn append_request(
+    vote: VoteRepr,
     prev: Option<LogIdRepr>,
     entries: Vec<EntryRepr>,
-) -> Result<(Option<LogId>, Vec<Entry>), RefusalReason> {
-    let prev: Option<LogId> = prev.map(Into::into);
-    let entries: Vec<openraft::Entry<Types>> = entries.into_iter().map(Into::into).collect();
-    let first = prev.map_or(0, |prev| prev.index.saturating_add(1));
+) -> Result<AppendEntriesRequest<Types>, RefusalReason> {
+    let (vote, prev_log_id) = (vote.into(), prev.map(LogId::from));
+    let entries: Vec<Entry> = entries.into_iter().map(Into::into).collect();
+    let first = prev_log_id.map_or(0, |prev| prev.index.saturating_add(1));
     let mut indices = entries.iter().map(|entry| entry.log_id.index);
     if (first..).zip(&mut indices).all(|(wanted, index)| wanted == index) {
-        Ok((prev, entries))
+        Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None })
     } else {
         Err(RefusalReason::Malformed("the log entries are not consecutive".to_owned()))
     }

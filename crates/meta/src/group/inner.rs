@@ -3,7 +3,7 @@
 use super::bootstrap::{Acceptor, InitialMembership};
 use super::elections::Abstention;
 use super::level::{self, LevelState};
-use super::message::{Discovery, NodeAddress};
+use super::message::{Discovery, GroupResponse, NodeAddress};
 use super::network::{Network, NetworkContext};
 use super::peer_history;
 use super::receive::RaftSnapshotReceiver;
@@ -18,10 +18,8 @@ use crate::{Catalogue, CatalogueExport};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -88,25 +86,16 @@ impl GroupInner {
     ) -> Result<Arc<Self>, MetaError> {
         let raft_config = raft_config(&config, tuning)?;
         let (dir, node) = (config.dir.clone(), config.node);
-        let opened = tokio::task::spawn_blocking(move || {
-            (MetaStore::written_ms(&dir), MetaStore::open(&dir, node))
-        })
-        .await;
-        let (written_ms, store) = match opened {
-            Ok((written_ms, opened)) => (written_ms, opened?),
-            Err(error) => return Err(MetaError::Stopped(error.to_string())),
-        };
+        let open = move || (MetaStore::written_ms(&dir), MetaStore::open(&dir, node));
+        let (written_ms, store) = tokio::task::spawn_blocking(open).await.map_err(stopped)?;
+        let store = store?;
         let mut stored = StartupState::read(store.clone()).await?;
         if config.is_compute && stored.members.contains_key(&node) {
             return Err(MetaError::Config(crate::catalogue::STAYS_STORAGE.to_owned()));
         }
         let (cluster, incarnation) = (store.get(key::CLUSTER)?, store.get(key::INCARNATION)?);
-        let shared = Arc::new(NetworkContext::new(
-            config,
-            transport,
-            cluster,
-            incarnation.unwrap_or_default(),
-        ));
+        let incarnation = incarnation.unwrap_or_default();
+        let shared = Arc::new(NetworkContext::new(config, transport, cluster, incarnation));
         let stored_later = store.get(key::LATER)?;
         let has_left_fork = stored_later == Some(*shared.incarnation.borrow());
         if let Some(later) = stored_later {
@@ -143,9 +132,8 @@ impl GroupInner {
         let StartupState { log, machine, bootstrap, contacts, .. } = stored;
         let (id, network) = (RaftId(node), Network(shared.clone()));
         let (catalogue, applied) = (machine.catalogue(), machine.applied());
-        let raft = Raft::new(id, Arc::new(raft_config), network, log.clone(), machine)
-            .await
-            .map_err(|error| MetaError::Stopped(error.to_string()))?;
+        let raft = Raft::new(id, Arc::new(raft_config), network, log.clone(), machine);
+        let raft = raft.await.map_err(stopped)?;
         let inner = Self {
             shared,
             store,
@@ -222,17 +210,11 @@ impl GroupInner {
     }
 
     /// This node's response to a discovery request.
-    pub(crate) async fn discovery(&self) -> Discovery {
-        let founding = self.bootstrap.lock().await.founding.clone();
-        let cluster = *self.shared.cluster.borrow();
+    pub(crate) fn discovery(&self, bootstrap: &Bootstrap) -> GroupResponse {
+        let (node, cluster) = (self.me(), *self.shared.cluster.borrow());
+        let (members, founding) = (self.member_addresses(), bootstrap.founding.clone());
         let incarnation = *self.shared.incarnation.borrow();
-        Discovery {
-            node: self.me(),
-            cluster,
-            members: self.member_addresses(),
-            founding,
-            incarnation,
-        }
+        GroupResponse::Discovered(Discovery { node, cluster, members, founding, incarnation })
     }
 
     /// Waits until the log is applied up to `index`. Returns `false` on timeout.
@@ -326,15 +308,8 @@ impl GroupInner {
             catalogue,
             ..ReplicatedState::default()
         };
-        let (cluster, node) = (state.catalogue.cluster()?, self.me());
-        Some(CatalogueExport {
-            cluster,
-            written,
-            node,
-            incarnation: *self.shared.incarnation.borrow(),
-            log_index,
-            state,
-        })
+        let export = CatalogueExport::of(state, self.me(), *self.shared.incarnation.borrow())?;
+        Some(CatalogueExport { written, log_index, ..export })
     }
 
     /// Keeps [`GroupInner::status`] up to date until the group stops.

@@ -13,7 +13,7 @@ pub(crate) use survey::Support;
 pub use survey::{BlockReason, Blocker, LevelBlocked, LevelPolicy, MANUAL_LEVEL_TAG};
 
 use super::inner::GroupInner;
-use super::message::{GroupRequest, GroupResponse, RefusalReason};
+use super::message::{GroupRequest, GroupResponse};
 use super::network::NetworkContext;
 use super::{Incarnation, MetaError, ProposeError};
 use crate::{Catalogue, FeatureLevel, Node};
@@ -121,14 +121,6 @@ impl GroupInner {
         }
     }
 
-    /// See [`MetaGroup::level_blockers`](super::MetaGroup::level_blockers).
-    pub(crate) async fn level_blockers(&self) -> Vec<Blocker> {
-        match self.feature_level() < FeatureLevel::NEWEST {
-            true => self.blockers(FeatureLevel::NEWEST).await,
-            false => Vec::new(),
-        }
-    }
-
     /// Asks the nodes, and returns those that keep the cluster from `level`.
     pub(super) async fn blockers(&self, level: FeatureLevel) -> Vec<Blocker> {
         let blockers = self.survey().await.blockers(level, |_, _| false);
@@ -213,9 +205,8 @@ impl GroupInner {
             let answers = self.probe_all(idle().map(|it| (it.id, it.peer.clone())).collect()).await;
             let holds =
                 |it: &&Node| answers.get(&it.id).is_some_and(|it| it.policy == HOLDING.policy);
-            survey
-                .0
-                .extend(idle().filter(holds).map(|it| (it.id, (it.name.clone(), Some(HOLDING)))));
+            let holders = idle().filter(holds);
+            survey.0.extend(holders.map(|it| (it.id, (it.name.clone(), Some(HOLDING)))));
         }
         survey
     }
@@ -294,7 +285,7 @@ impl GroupInner {
         let _no_rise = self.levels.admission.read().await;
         match self.check_peer(node, supported) {
             Ok(()) => self.admit_learner(node, address).await,
-            Err(reason) => GroupResponse::Refused(RefusalReason::Stopped(reason.to_string())),
+            Err(reason) => super::handle::stopped(reason),
         }
     }
 }

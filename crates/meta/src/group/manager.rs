@@ -8,14 +8,12 @@ use super::level::Trigger;
 use super::message::{GroupRequest, GroupResponse};
 use super::silence::SilenceTracker;
 use crate::Command;
-use crate::raft::{Proposal, RaftId, RequestId};
+use crate::raft::{Proposal, RaftId};
 use holdfast_types::NodeId;
-use openraft::ChangeMembers;
+use openraft::ChangeMembers::{RemoveNodes, ReplaceAllVoters};
 use std::collections::{BTreeMap, BTreeSet};
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// The interval between two passes.
 const MANAGE_MS: u64 = 400;
@@ -173,9 +171,7 @@ impl GroupInner {
                 }
             }
         }
-        let since = *self.applied.borrow();
-        let command = Command::InitCluster { cluster };
-        let proposal = Proposal { request: RequestId::random(), since, command };
+        let proposal = Proposal::new(*self.applied.borrow(), Command::InitCluster { cluster });
         match self.propose_here(proposal, LEADER_TIMEOUT).await {
             GroupResponse::Proposed { .. } => {}
             other => tracing::debug!(?other, "the cluster's id is not in the catalogue yet"),
@@ -188,13 +184,9 @@ impl GroupInner {
         tracing::info!(?change, voters = ?view.voters, "changing the membership of the metadata group");
         let ids = |ids: BTreeSet<NodeId>| ids.into_iter().map(RaftId).collect();
         let (change, stay) = match change {
-            MembershipChange::Voters(voters) => {
-                (ChangeMembers::ReplaceAllVoters(ids(voters)), false)
-            }
-            MembershipChange::Relieve(voters) => {
-                (ChangeMembers::ReplaceAllVoters(ids(voters)), true)
-            }
-            MembershipChange::Drop(gone) => (ChangeMembers::RemoveNodes(ids(gone)), false),
+            MembershipChange::Voters(voters) => (ReplaceAllVoters(ids(voters)), false),
+            MembershipChange::Relieve(voters) => (ReplaceAllVoters(ids(voters)), true),
+            MembershipChange::Drop(gone) => (RemoveNodes(ids(gone)), false),
         };
         match tokio::time::timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, stay)).await
         {

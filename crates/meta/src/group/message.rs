@@ -6,8 +6,9 @@ use super::level::{LevelBlocked, Support};
 use super::{Incarnation, Presence};
 use crate::FeatureLevel;
 use crate::raft::repr::{EntryRepr, LogIdRepr, StoredMembershipRepr, VoteRepr};
-use crate::raft::{ApplyResult, Proposal};
+use crate::raft::{ApplyResult, Proposal, RaftId};
 use holdfast_types::{ClusterId, NodeId, codec};
+use openraft::raft::AppendEntriesResponse;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,6 +87,17 @@ pub(crate) enum GroupRequest {
 }
 
 impl GroupRequest {
+    /// Whether this is one of Raft's own messages.
+    pub(crate) fn is_raft(&self) -> bool {
+        matches!(self, Self::Append { .. } | Self::Vote { .. } | Self::Snapshot { .. })
+    }
+
+    /// Whether a node outside the receiver's cluster and incarnation may make this request.
+    pub(crate) fn is_open_to_all(&self) -> bool {
+        let is_bootstrap = matches!(self, Self::Prepare { .. } | Self::Accept { .. });
+        is_bootstrap || matches!(self, Self::Discover | Self::Process | Self::Support)
+    }
+
     /// The lowest level that the receiver must support. Commands inside a request were checked
     /// against the cluster's level when they were proposed.
     #[deny(clippy::wildcard_enum_match_arm)]
@@ -193,6 +205,17 @@ pub(crate) enum AppendResultRepr {
     Conflict,
     /// Another leader was voted for.
     HigherVote(VoteRepr),
+}
+
+impl From<AppendEntriesResponse<RaftId>> for AppendResultRepr {
+    fn from(response: AppendEntriesResponse<RaftId>) -> Self {
+        match response {
+            AppendEntriesResponse::Success => Self::Success,
+            AppendEntriesResponse::PartialSuccess(upto) => Self::Partial(upto.map(Into::into)),
+            AppendEntriesResponse::Conflict => Self::Conflict,
+            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+        }
+    }
 }
 
 /// Why a request was refused.

@@ -8,7 +8,7 @@ use super::message::{
 use super::peer_history::{PeerHistory, ReportedRaftState};
 use super::silence::{LeaderContact, RecentResponders};
 use super::{Incarnation, MetaConfig, Transport, timing};
-use crate::raft::{RaftId, Types};
+use crate::raft::{LogId, RaftId, Types, Vote};
 use holdfast_types::{ClusterId, NodeId};
 use openraft::error::{
     InstallSnapshotError, RPCError, RaftError, RemoteError, SnapshotMismatch, Unreachable,
@@ -21,7 +21,7 @@ use openraft::raft::{
 use openraft::{BasicNode, SnapshotSegmentId};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{sync::Arc, time::Duration};
-use tokio::sync::watch;
+use tokio::{sync::watch, task::JoinSet};
 
 /// The backoff for an unreachable follower. It is below the election timeout, so that a returning
 /// follower gets a heartbeat in time.
@@ -128,21 +128,15 @@ impl NetworkContext {
         };
         let request = self.incarnation.borrow().prepend_to(message::encode(&envelope));
         let call = self.transport.call(to, &address, needs, request);
-        let answered = match tokio::time::timeout(within, call).await {
-            Ok(answered) => answered,
-            Err(_) => {
-                Err(std::io::Error::other(format!("no answer within {} ms", within.as_millis())))
+        let silence =
+            || std::io::Error::other(format!("no answer within {} ms", within.as_millis()));
+        let answered = tokio::time::timeout(within, call).await.unwrap_or_else(|_| Err(silence()));
+        let bytes = answered.map_err(|cause| {
+            if let Some(node) = to {
+                self.address_overrides.lost(node, &address);
             }
-        };
-        let bytes = match answered {
-            Ok(bytes) => bytes,
-            Err(cause) => {
-                if let Some(node) = to {
-                    self.address_overrides.lost(node, &address);
-                }
-                return Err(CallError(format!("{address}: {cause}"), None));
-            }
-        };
+            CallError(format!("{address}: {cause}"), None)
+        })?;
         let heard = Incarnation::strip_from(&bytes);
         match heard.and_then(|(incarnation, answer)| Ok((incarnation, message::decode(answer)?))) {
             Ok((incarnation, GroupResponse::Discovered(found))) => {
@@ -166,6 +160,20 @@ impl NetworkContext {
             Ok((_, answer)) => Ok(answer),
             Err(refused) => Err(CallError(format!("{address}: {refused}"), None)),
         }
+    }
+
+    /// Like [`Self::ask`], for all `peers` at once. Dropping the result cancels the requests.
+    pub(crate) fn ask_each<Id: Into<Option<NodeId>> + Copy + Send + 'static>(
+        self: &Arc<Self>,
+        peers: impl IntoIterator<Item = (Id, String)>,
+        request: impl Fn() -> GroupRequest,
+        within: Duration,
+    ) -> JoinSet<(Id, String, Result<GroupResponse, CallError>)> {
+        let ask = |(id, at): (Id, String)| {
+            let (shared, request) = (self.clone(), request());
+            async move { (id, at.clone(), shared.ask(id.into(), &at, request, within).await) }
+        };
+        peers.into_iter().map(ask).collect()
     }
 
     /// Records the incarnation of a peer in this cluster, if it is newer than any known one.
@@ -231,13 +239,14 @@ impl RaftPeer {
             }
             _ => self.shared.ask(Some(self.target.0), &self.address, request, within).await,
         };
-        match answer {
-            Ok(answer) => {
-                self.shared.responders.note(self.target.0);
-                Ok(answer)
-            }
-            Err(error) => Err(RPCError::Unreachable(Unreachable::new(&error))),
-        }
+        let answer = answer.map_err(|error| Unreachable::new(&error))?;
+        self.shared.responders.note(self.target.0);
+        Ok(answer)
+    }
+
+    /// Remembers what this member has reported of its log and its vote.
+    fn note(&self, last: Option<LogId>, vote: Option<Vote>) {
+        self.shared.peer_history.note(self.target.0, ReportedRaftState { last, vote });
     }
 
     fn unexpected<E: std::error::Error>(&self, answer: &GroupResponse) -> RpcError<E> {
@@ -262,16 +271,12 @@ impl RaftNetwork<Types> for RaftPeer {
         match self.ask(request, option.hard_ttl()).await? {
             GroupResponse::Appended(form) => Ok(match form {
                 AppendResultRepr::Success => {
-                    self.shared
-                        .peer_history
-                        .note(self.target.0, ReportedRaftState { last: all, vote: None });
+                    self.note(all, None);
                     AppendEntriesResponse::Success
                 }
                 AppendResultRepr::Partial(upto) => {
                     let last = upto.map(Into::into);
-                    self.shared
-                        .peer_history
-                        .note(self.target.0, ReportedRaftState { last, vote: None });
+                    self.note(last, None);
                     AppendEntriesResponse::PartialSuccess(last)
                 }
                 AppendResultRepr::Conflict => AppendEntriesResponse::Conflict,
@@ -321,14 +326,9 @@ impl RaftNetwork<Types> for RaftPeer {
         let request = GroupRequest::Vote { vote: rpc.vote.into(), last };
         match self.ask(request, option.hard_ttl()).await? {
             GroupResponse::Voted { vote, granted, last } => {
-                let reported =
-                    ReportedRaftState { last: last.map(Into::into), vote: Some(vote.into()) };
-                self.shared.peer_history.note(self.target.0, reported);
-                Ok(VoteResponse {
-                    vote: vote.into(),
-                    vote_granted: granted,
-                    last_log_id: last.map(Into::into),
-                })
+                let (vote, last_log_id) = (vote.into(), last.map(Into::into));
+                self.note(last_log_id, Some(vote));
+                Ok(VoteResponse { vote, vote_granted: granted, last_log_id })
             }
             other => Err(self.unexpected(&other)),
         }

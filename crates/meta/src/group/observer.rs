@@ -12,7 +12,6 @@ use crate::FeatureLevel;
 use crate::raft::{LogId, Vote};
 use holdfast_types::{Backoff, NodeId};
 use openraft::RaftLogReader as _;
-use openraft::raft::AppendEntriesRequest;
 use std::collections::BTreeSet;
 use std::{error::Error, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
@@ -113,15 +112,10 @@ impl GroupInner {
         }
         let is_current = match answer {
             GroupResponse::Entries { vote, entries } => {
-                let (_, entries) = handle::append_request(last.map(Into::into), entries)?;
-                let is_current = (entries.len() as u64) < APPEND_ENTRIES;
-                let commit = entries.last().map(|entry| entry.log_id).or(last);
-                let append = AppendEntriesRequest {
-                    vote: vote.into(),
-                    prev_log_id: last,
-                    entries,
-                    leader_commit: commit,
-                };
+                let mut append = handle::append_request(vote, last.map(Into::into), entries)?;
+                let is_current = (append.entries.len() as u64) < APPEND_ENTRIES;
+                let commit = append.entries.last().map(|entry| entry.log_id).or(last);
+                append.leader_commit = commit;
                 if !self.raft.append_entries(append).await?.is_success() {
                     return Err(format!("{address} is no longer the leader").into());
                 }
@@ -239,10 +233,8 @@ impl GroupInner {
         let end = end.min(next + APPEND_ENTRIES);
         match self.log.clone().limited_get_log_entries(next, end).await {
             Ok(entries) if entries.first().is_some_and(|first| first.log_id.index == next) => {
-                GroupResponse::Entries {
-                    vote,
-                    entries: entries.into_iter().map(Into::into).collect(),
-                }
+                let entries = entries.into_iter().map(Into::into).collect();
+                GroupResponse::Entries { vote, entries }
             }
             Ok(_) => GroupResponse::Compacted { vote },
             Err(error) => handle::stopped(error),

@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 
 /// How long a start waits for each member.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(300);
@@ -53,17 +52,14 @@ impl PeerHistory {
     }
 
     pub(crate) fn of(&self, node: NodeId) -> ReportedRaftState {
-        let all = self.0.lock();
-        all.get(&node).copied().unwrap_or_default()
+        self.0.lock().get(&node).copied().unwrap_or_default()
     }
 }
 
 /// The response to `GroupRequest::Recall`.
 pub(crate) fn answer(reported: ReportedRaftState) -> GroupResponse {
-    GroupResponse::Recalled {
-        last: reported.last.map(Into::into),
-        vote: reported.vote.map(Into::into),
-    }
+    let ReportedRaftState { last, vote } = reported;
+    GroupResponse::Recalled { last: last.map(Into::into), vote: vote.map(Into::into) }
 }
 
 impl NetworkContext {
@@ -73,18 +69,14 @@ impl NetworkContext {
         self: &Arc<Self>,
         members: &BTreeMap<NodeId, String>,
     ) -> (ReportedRaftState, BTreeSet<NodeId>) {
-        let (mut asked, mut silent) = (JoinSet::new(), BTreeSet::new());
-        for (id, at) in members.iter().filter(|(id, _)| **id != self.config.node) {
-            let (shared, id, at) = (self.clone(), *id, at.clone());
-            silent.insert(id);
-            asked.spawn(async move {
-                (id, shared.ask(Some(id), &at, GroupRequest::Recall, QUERY_TIMEOUT).await)
-            });
-        }
+        let mut others = members.clone();
+        others.remove(&self.config.node);
+        let mut silent = BTreeSet::from_iter(others.keys().copied());
+        let mut asked = self.ask_each(others, || GroupRequest::Recall, QUERY_TIMEOUT);
         let mut reported = ReportedRaftState::default();
         while let Some(answered) = asked.join_next().await {
             // A peer of an earlier release keeps no history.
-            if let Ok((id, Ok(GroupResponse::Recalled { last, vote }))) = answered {
+            if let Ok((id, _, Ok(GroupResponse::Recalled { last, vote }))) = answered {
                 silent.remove(&id);
                 let (last, vote) = (last.map(LogIdRepr::into), vote.map(VoteRepr::into));
                 reported = reported.merge(ReportedRaftState { last, vote });

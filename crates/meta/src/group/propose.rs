@@ -6,7 +6,7 @@ use super::inner::GroupInner;
 use super::level::Trigger;
 use super::message::{GroupRequest, GroupResponse, NodeAddress};
 use super::{ProposeError, RETRY};
-use crate::raft::{ApplyResult, Proposal, RequestId};
+use crate::raft::{ApplyResult, Proposal};
 use crate::{Command, CommandOutcome, FeatureLevel, Rejected};
 use holdfast_io::waits::{self, Dependency};
 use holdfast_types::{NodeId, codec};
@@ -18,13 +18,6 @@ use tokio::time::Instant;
 const COMMAND_BYTES_MAX: usize = 64 * 1024;
 /// The time that is allowed for the network, in addition to a remote leader's own timeout.
 const NETWORK_ALLOWANCE: Duration = Duration::from_millis(500);
-
-/// A command that the group has accepted.
-pub(crate) struct Committed {
-    pub(crate) outcome: CommandOutcome,
-    /// Whether this node's catalogue includes it.
-    pub(crate) is_applied: bool,
-}
 
 /// The retry state of one request to the leader.
 struct LeaderCall<'a> {
@@ -81,10 +74,9 @@ impl<'a> LeaderCall<'a> {
                 let within = left.min(LEADER_TIMEOUT + NETWORK_ALLOWANCE);
                 let asked = self.inner.shared.ask(Some(id), &address, request(), within);
                 tokio::select! {
-                    answer = asked => match answer {
-                        Ok(answer) => Some(answer),
-                        Err(error) => Some(GroupResponse::Unsure(error.to_string())),
-                    },
+                    answer = asked => {
+                        Some(answer.unwrap_or_else(|it| GroupResponse::Unsure(it.to_string())))
+                    }
                     // A stalled leader never answers, so stop waiting once a successor is elected.
                     () = self.inner.led_by_another(id) => {
                         Some(GroupResponse::Unsure("the leader has changed".to_owned()))
@@ -97,18 +89,13 @@ impl<'a> LeaderCall<'a> {
                 self.hint = Some(redirect);
             }
             Some(GroupResponse::NotLeader(_)) | None => {}
-            Some(GroupResponse::Unsure(cause)) => {
-                self.unsure = true;
-                self.cause = cause;
-            }
+            Some(GroupResponse::Unsure(cause)) => (self.unsure, self.cause) = (true, cause),
             Some(
-                answer @ (GroupResponse::Proposed { .. }
+                GroupResponse::Proposed { .. }
                 | GroupResponse::ReadPoint { .. }
                 | GroupResponse::LevelRaised { .. }
-                | GroupResponse::LevelBlocked(_)),
-            ) => {
-                return Some(answer);
-            }
+                | GroupResponse::LevelBlocked(_),
+            ) => return answer,
             Some(other) => {
                 self.unsure = true;
                 self.cause = format!("unexpected reply from the leader: {other:?}");
@@ -154,17 +141,18 @@ impl GroupInner {
         command: Command,
         within: Duration,
     ) -> Result<CommandOutcome, ProposeError> {
-        let Committed { outcome, is_applied } = self.commit(command, within, within).await?;
+        let (outcome, is_applied) = self.commit(command, within, within).await?;
         is_applied.then_some(outcome).ok_or(ProposeError::Unknown)
     }
 
-    /// Once the outcome is known, this waits at most `apply_max` for the local catalogue.
+    /// Returns the outcome, and whether the local catalogue includes the command. Once the outcome is
+    /// known, this waits at most `apply_max` for that.
     pub(crate) async fn commit(
         &self,
         command: Command,
         within: Duration,
         apply_max: Duration,
-    ) -> Result<Committed, ProposeError> {
+    ) -> Result<(CommandOutcome, bool), ProposeError> {
         if codec::encode(&command).len() > COMMAND_BYTES_MAX {
             let text = format!("a command must not exceed {COMMAND_BYTES_MAX} bytes");
             return Err(Rejected::Text(text).into());
@@ -172,8 +160,7 @@ impl GroupInner {
         self.check_able()?;
         let mut asking = LeaderCall::new(self, within);
         self.require_level(command.minimum_level(), asking.until).await?;
-        let since = *self.applied.borrow();
-        let mut proposal = Proposal { request: RequestId::random(), since, command };
+        let mut proposal = Proposal::new(*self.applied.borrow(), command);
         while !asking.is_over() {
             let here = async |within| self.propose_here(proposal.clone(), within).await;
             let first = !asking.unsure;
@@ -183,13 +170,12 @@ impl GroupInner {
                 GroupResponse::Proposed { index, applied: ApplyResult::Done(result) } => {
                     let until = asking.until.min(Instant::now() + apply_max);
                     let is_applied = self.wait_applied(index, until).await;
-                    return Ok(Committed { outcome: result?, is_applied });
+                    return Ok((result?, is_applied));
                 }
                 // This node lagged, so `since` was too low. Retrying under a new id is safe,
                 // because only one copy was sent and it was not applied.
                 GroupResponse::Proposed { index, applied: ApplyResult::Expired } if first => {
-                    proposal.since = index;
-                    proposal.request = RequestId::random();
+                    proposal = Proposal::new(index, proposal.command);
                 }
                 // An earlier attempt may have been applied, or the response is unexpected.
                 _ => return Err(ProposeError::Unknown),

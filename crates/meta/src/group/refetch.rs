@@ -9,11 +9,10 @@ use super::message::{Discovery, GroupRequest, GroupResponse};
 use super::network::NetworkContext;
 use super::{Incarnation, MetaConfig, MetaError, Transport, level};
 use crate::Command;
-use crate::raft::{Proposal, RequestId, snapshot};
+use crate::raft::{Proposal, snapshot};
 use crate::store::MetaStore;
 use holdfast_types::{ClusterId, NodeId};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::task::JoinSet;
 
 /// The timeout for one member, which exceeds the time that a leader waits for its quorum.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -84,16 +83,8 @@ async fn commit_entry(
     cluster: ClusterId,
     members: BTreeMap<NodeId, String>,
 ) -> Option<(NodeId, String, u64)> {
-    let mut asked = JoinSet::new();
-    for (id, at) in members {
-        let (shared, request) = (shared.clone(), RequestId::random());
-        let proposal = Proposal { request, since: 0, command: Command::InitCluster { cluster } };
-        asked.spawn(async move {
-            let answer =
-                shared.ask(Some(id), &at, GroupRequest::Propose(proposal), ANSWER_MAX).await;
-            (id, at, answer)
-        });
-    }
+    let propose = || GroupRequest::Propose(Proposal::new(0, Command::InitCluster { cluster }));
+    let mut asked = shared.ask_each(members, propose, ANSWER_MAX);
     while let Some(answered) = asked.join_next().await {
         if let Ok((id, at, Ok(GroupResponse::Proposed { index, .. }))) = answered {
             return Some((id, at, index));

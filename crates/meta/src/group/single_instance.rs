@@ -50,9 +50,8 @@ impl NetworkContext {
         next.insert(here.clone());
         let mut asked = next.clone();
         while !next.is_empty() {
-            let (found, _) = self
-                .discover(std::mem::take(&mut next).into_iter().collect(), STARTUP_PROBE_TIMEOUT)
-                .await;
+            let addresses = Vec::from_iter(std::mem::take(&mut next));
+            let (found, _) = self.discover(addresses, STARTUP_PROBE_TIMEOUT).await;
             for (at, found) in found {
                 if found.node == me {
                     return Err(self.duplicate_instance_error(at));
@@ -150,15 +149,5 @@ impl GroupInner {
             tokio::spawn(async move { raft.shutdown().await });
         }
         !stays
-    }
-
-    /// See `MetaGroup::is_second`.
-    pub(crate) async fn wait_until_duplicate(&self) -> MetaError {
-        let mut first = self.shared.first.subscribe();
-        match first.wait_for(Option::is_some).await.map(|at| at.clone()) {
-            Ok(Some(address)) => self.shared.duplicate_instance_error(address),
-            // The wait cannot fail, because `self` owns the sender.
-            _ => std::future::pending().await,
-        }
     }
 }

@@ -2,17 +2,17 @@
 //! leave after a power cut. The missing entries are committed, so this node fetches a snapshot from
 //! any member that has applied them before it starts Raft.
 
+use super::handle::stopped;
 use super::inner::GroupInner;
-use super::message::{GroupRequest, GroupResponse, RefusalReason};
+use super::message::{GroupRequest, GroupResponse};
 use super::network::{CallError, NetworkContext};
 use super::receive::{ChunkOutcome, RaftSnapshotReceiver};
 use crate::raft::{LogId, StorageError, Types, Vote, snapshot::RAFT_SNAPSHOT_BYTES_MAX};
-use crate::store::{LogStore, StateMachine};
+use crate::store::{LogStore, StateMachine, as_snapshot};
 use holdfast_types::{Backoff, NodeId};
+use openraft::Snapshot;
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
-use openraft::{Snapshot, SnapshotMeta};
-use std::collections::BTreeMap;
-use std::{io::Cursor, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
 /// Bytes of a snapshot in one answer.
@@ -54,16 +54,15 @@ impl GroupInner {
     /// Returns a chunk of this node's snapshot if that covers `index`, and otherwise triggers a new
     /// snapshot.
     pub(crate) async fn part(&self, index: u64, id: &str, offset: u64) -> GroupResponse {
-        let stopped = |error: String| GroupResponse::Refused(RefusalReason::Stopped(error));
         let held = match self.raft.get_snapshot().await {
             Ok(held) => held,
-            Err(error) => return stopped(error.to_string()),
+            Err(error) => return stopped(error),
         };
         let reaches = |at: &Option<LogId>| at.is_some_and(|at| at.index >= index);
         let Some(held) = held.filter(|held| reaches(&held.meta.last_log_id)) else {
             return match self.raft.trigger().snapshot().await {
                 Ok(()) => GroupResponse::Unsure("the snapshot is still being built".to_owned()),
-                Err(error) => stopped(error.to_string()),
+                Err(error) => stopped(error),
             };
         };
         let bytes = held.snapshot.into_inner();
@@ -128,12 +127,8 @@ impl NetworkContext {
             };
             match receiving.receive_chunk(&named, offset, &data, done).await {
                 ChunkOutcome::Kept if !data.is_empty() => {}
-                ChunkOutcome::Complete(bytes, last, last_membership)
-                    if last.is_some_and(|last| last.index >= index) =>
-                {
-                    let meta =
-                        SnapshotMeta { last_log_id: last, last_membership, snapshot_id: named };
-                    return Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) });
+                ChunkOutcome::Complete(bytes, Some(last), membership) if last.index >= index => {
+                    return Ok(as_snapshot(named, bytes, (Some(last), membership)));
                 }
                 ChunkOutcome::Bad(cause) => return Err(failed(&cause)),
                 _ => return Err(failed("its snapshot is unusable")),

@@ -4,7 +4,7 @@ use super::inner::Bootstrap;
 use super::network::NetworkContext;
 use super::{Incarnation, MetaError, snapshot_fetch};
 use crate::CatalogueExport;
-use crate::raft::{LogId, RaftId, StorageError, Vote};
+use crate::raft::{LogId, RaftId, Vote};
 use crate::store::{LogStore, MetaStore, StateMachine, key};
 use holdfast_io::crashsafe;
 use holdfast_types::NodeId;
@@ -47,12 +47,10 @@ impl StartupState {
     pub(super) fn save_catalogue(&self, shared: &NetworkContext) -> Result<(), MetaError> {
         // A log that cannot be replayed must not keep the node out of the new group.
         let Ok(state) = self.store.replay_log().map(|it| it.state) else { return Ok(()) };
-        let Some((cluster, last)) = state.catalogue.cluster().zip(state.last) else {
-            return Ok(());
-        };
         let (node, incarnation) = (shared.config.node, *shared.incarnation.borrow());
-        let (written, log_index) = (String::new(), last.index);
-        let export = CatalogueExport { cluster, written, node, incarnation, log_index, state };
+        let export = CatalogueExport::of(state, node, incarnation);
+        let Some(export) = export.filter(|it| it.state.last.is_some()) else { return Ok(()) };
+        let log_index = export.log_index;
         let path = shared.config.dir.join(format!("replaced-{incarnation}-{log_index}.json"));
         crashsafe::atomic_write(&path, export.to_text().as_bytes())
             .map_err(|error| MetaError::Store { path, cause: error.to_string() })
@@ -84,21 +82,14 @@ impl StartupState {
     pub(super) async fn step_down(&mut self, node: NodeId) -> Result<(), MetaError> {
         let vote = self.log.read_vote().await.map_err(stopped)?;
         let own = vote.filter(|it| it.committed && it.leader_id.node_id == RaftId(node));
-        match own.filter(|_| self.members.len() > 1) {
-            Some(vote) => {
-                self.log.save_vote(&Vote { committed: false, ..vote }).await.map_err(stopped)
-            }
-            None => Ok(()),
-        }
+        let Some(vote) = own.filter(|_| self.members.len() > 1) else { return Ok(()) };
+        self.log.save_vote(&Vote { committed: false, ..vote }).await.map_err(stopped)
     }
 
     /// Fills a gap between the snapshot and the log with another member's snapshot.
     pub(super) async fn heal(&mut self, shared: &NetworkContext) -> Result<(), MetaError> {
-        let Some(index) =
-            snapshot_fetch::lacks_up_to(&mut self.log, &mut self.machine).await.map_err(stopped)?
-        else {
-            return Ok(());
-        };
+        let gap = snapshot_fetch::lacks_up_to(&mut self.log, &mut self.machine).await;
+        let Some(index) = gap.map_err(stopped)? else { return Ok(()) };
         tracing::warn!(
             index,
             "the metadata store is missing committed entries; fetching a snapshot from another member"
@@ -112,7 +103,7 @@ impl StartupState {
     }
 }
 
-pub(super) fn stopped(error: StorageError) -> MetaError {
+pub(super) fn stopped(error: impl ToString) -> MetaError {
     MetaError::Stopped(error.to_string())
 }
 

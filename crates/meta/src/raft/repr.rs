@@ -38,12 +38,6 @@ pub(crate) struct LogIdRepr {
     index: u64,
 }
 
-impl LogIdRepr {
-    pub(crate) fn index(&self) -> u64 {
-        self.index
-    }
-}
-
 impl From<LogId> for LogIdRepr {
     fn from(id: LogId) -> Self {
         Self { term: id.leader_id.term, node: id.leader_id.node_id.0, index: id.index }

@@ -1,7 +1,7 @@
 //! Erases the keys of deleted volumes from the store's file.
 
 use super::{MetaStore, SINGLETONS, StoreError, key, value};
-use crate::raft::{LogId, repr::LogIdRepr};
+use crate::raft::LogId;
 use redb::{Durability, ReadableTable as _};
 
 impl MetaStore {
@@ -12,7 +12,7 @@ impl MetaStore {
 
     /// The last entry that was purged from the log.
     pub(crate) fn purged(&self) -> Result<Option<LogId>, StoreError> {
-        Ok(self.get::<LogIdRepr>(key::PURGED)?.map(Into::into))
+        self.log_id(key::PURGED)
     }
 
     /// Rewrites the file to remove all traces of the entries that were purged, up to `index`.

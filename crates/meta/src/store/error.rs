@@ -1,11 +1,8 @@
 //! The errors of the metadata store.
 
 use crate::MetaError;
-use std::{
-    fmt::Display,
-    io,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
+use std::{fmt::Display, io};
 
 /// A failed store operation.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -1,12 +1,12 @@
 //! The Raft log and vote.
 
 use super::raft_snapshots::RaftSnapshotCoverage;
-use super::{LOG, MetaStore, SINGLETONS, StoreError, key, value};
+use super::{LOG, MetaStore, StoreError, get_bytes, insert_all, key, value};
 use crate::raft::repr::{EntryRepr, LogIdRepr, VoteRepr};
 use crate::raft::{Entry, LogId, StorageError, Types, Vote};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader, StorageIOError};
-use redb::{Durability, ReadableTable as _};
+use redb::{Durability, ReadableTable as _, WriteTransaction};
 use std::time::{Duration, Instant};
 use std::{fmt::Debug, ops::RangeBounds};
 use tokio::sync::watch;
@@ -43,10 +43,6 @@ impl LogStore {
         Self::new(store, coverage)
     }
 
-    fn log_id(&self, key: &'static str) -> Result<Option<LogId>, StoreError> {
-        Ok(self.store.get::<LogIdRepr>(key)?.map(Into::into))
-    }
-
     /// Waits until the stored snapshot covers `upto`.
     async fn wait_covered(&self, upto: LogId) -> Result<(), StoreError> {
         let mut coverage = self.snapshot_coverage.clone();
@@ -61,8 +57,7 @@ impl LogStore {
     fn state(&self) -> Result<LogState<Types>, StoreError> {
         // One transaction keeps the two values consistent.
         let (purged, last) = self.store.read(|txn| {
-            let purged =
-                txn.open_table(SINGLETONS)?.get(key::PURGED)?.map(|id| id.value().to_vec());
+            let purged = get_bytes(txn, key::PURGED)?;
             let last = txn.open_table(LOG)?.last()?.map(|(_, entry)| entry.value().to_vec());
             Ok((purged, last))
         })?;
@@ -86,6 +81,15 @@ impl LogStore {
         let log = self.clone();
         let read = self.store.run(move |_| log.entries(range, bytes_max));
         read.await.map_err(|error| StorageIOError::read_logs(&error).into())
+    }
+
+    /// Runs one transaction on a blocking thread.
+    async fn write(
+        &self,
+        durability: Durability,
+        work: impl Fn(&WriteTransaction) -> Result<(), redb::Error> + Send + 'static,
+    ) -> Result<(), StoreError> {
+        self.store.run(move |store| store.write(durability, work)).await
     }
 
     pub(super) fn entries(
@@ -159,19 +163,14 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let Some(committed) = committed else { return Ok(()) };
-        let bytes = value::encode(&LogIdRepr::from(committed));
+        let values = [(key::COMMITTED, value::encode(&LogIdRepr::from(committed)))];
         // The commit index is only a hint for a restart, so it becomes durable with the next write.
-        let saved = self.store.run(move |store| {
-            store.write(Durability::None, |txn| {
-                txn.open_table(SINGLETONS)?.insert(key::COMMITTED, bytes.as_slice())?;
-                Ok(())
-            })
-        });
+        let saved = self.write(Durability::None, move |txn| insert_all(txn, &values));
         saved.await.map_err(|error| StorageIOError::write(&error).into())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        self.log_id(key::COMMITTED).map_err(|error| StorageIOError::read(&error).into())
+        self.store.log_id(key::COMMITTED).map_err(|error| StorageIOError::read(&error).into())
     }
 
     async fn append<I>(
@@ -185,34 +184,22 @@ impl RaftLogStorage<Types> for LogStore {
     {
         let encode = |entry: Entry| (entry.log_id.index, value::encode(&EntryRepr::from(entry)));
         let entries: Vec<(u64, Vec<u8>)> = entries.into_iter().map(encode).collect();
-        let written = self.store.run(move |store| {
-            store.write(Durability::Immediate, |txn| {
-                let mut table = txn.open_table(LOG)?;
-                for (index, bytes) in &entries {
-                    table.insert(index, bytes.as_slice())?;
-                }
-                Ok(())
-            })
+        let written = self.write(Durability::Immediate, move |txn| {
+            let mut table = txn.open_table(LOG)?;
+            for (index, bytes) in &entries {
+                table.insert(index, bytes.as_slice())?;
+            }
+            Ok(())
         });
-        match written.await {
-            // Completion is reported only after the entries are durable (I8).
-            Ok(()) => {
-                callback.log_io_completed(Ok(()));
-                Ok(())
-            }
-            Err(error) => {
-                callback.log_io_completed(Err(std::io::Error::other(error.clone())));
-                Err(StorageIOError::write_logs(&error).into())
-            }
-        }
+        let written = written.await;
+        // Completion is reported only after the entries are durable (I8).
+        callback.log_io_completed(written.clone().map_err(std::io::Error::other));
+        written.map_err(|error| StorageIOError::write_logs(&error).into())
     }
 
     async fn truncate(&mut self, since: LogId) -> Result<(), StorageError> {
-        let cut = self.store.run(move |store| {
-            store.write(Durability::Immediate, |txn| {
-                txn.open_table(LOG)?.retain_in(since.index.., |_, _| false)?;
-                Ok(())
-            })
+        let cut = self.write(Durability::Immediate, move |txn| {
+            Ok(txn.open_table(LOG)?.retain_in(since.index.., |_, _| false)?)
         });
         cut.await.map_err(|error| StorageIOError::write_logs(&error).into())
     }
@@ -222,14 +209,11 @@ impl RaftLogStorage<Types> for LogStore {
         // lose both the entries and their effect.
         let covered = self.wait_covered(upto).await;
         covered.map_err(|error| StorageIOError::write_logs(&error))?;
-        let bytes = value::encode(&LogIdRepr::from(upto));
-        let purged = self.store.run(move |store| {
-            // One transaction ensures that there is no gap between the purge marker and the log.
-            store.write(Durability::Immediate, |txn| {
-                txn.open_table(SINGLETONS)?.insert(key::PURGED, bytes.as_slice())?;
-                txn.open_table(LOG)?.retain_in(..=upto.index, |_, _| false)?;
-                Ok(())
-            })
+        let marker = [(key::PURGED, value::encode(&LogIdRepr::from(upto)))];
+        // One transaction ensures that there is no gap between the purge marker and the log.
+        let purged = self.write(Durability::Immediate, move |txn| {
+            insert_all(txn, &marker)?;
+            Ok(txn.open_table(LOG)?.retain_in(..=upto.index, |_, _| false)?)
         });
         purged.await.map_err(|error| StorageIOError::write_logs(&error).into())
     }

@@ -4,6 +4,7 @@
 use super::raft_snapshots::{RaftSnapshotCoverage, RaftSnapshotStore, StoredRaftSnapshot};
 use super::{MetaStore, StoreError, key};
 use crate::Catalogue;
+use crate::raft::snapshot::Position;
 use crate::raft::{
     ApplyResult, Entry, LogId, ReplicatedState, StorageError, StoredMembership, Types, snapshot,
 };
@@ -82,7 +83,7 @@ impl StateMachine {
     }
 }
 
-fn as_snapshot(id: String, bytes: Vec<u8>, position: snapshot::Position) -> Snapshot<Types> {
+pub(crate) fn as_snapshot(id: String, bytes: Vec<u8>, position: Position) -> Snapshot<Types> {
     let (last_log_id, last_membership) = position;
     let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id: id };
     Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }
@@ -156,9 +157,8 @@ impl RaftStateMachine<Types> for StateMachine {
             let state = snapshot::decode(&bytes).map_err(|error| store.error(error))?;
             Ok((bytes, state))
         });
-        let (bytes, state) = decoding
-            .await
-            .map_err(|error| StorageIOError::read_snapshot(Some(meta.signature()), &error))?;
+        let unreadable = |error| StorageIOError::read_snapshot(Some(meta.signature()), &error);
+        let (bytes, state) = decoding.await.map_err(unreadable)?;
         let (snapshots, id, at) = (self.snapshots.clone(), meta.snapshot_id.clone(), state.last);
         let saved = self.store.run(move |_| snapshots.install(&id, &bytes, at)).await;
         saved.map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error))?;

@@ -5,7 +5,7 @@
 //! installed. It may also purge the log up to a snapshot that is still being installed. This module
 //! makes both races safe.
 
-use super::{LOG, MetaStore, SINGLETONS, StoreError, key, value};
+use super::{LOG, MetaStore, SINGLETONS, StoreError, get_bytes, insert_all, key, value};
 use crate::raft::repr::{EntryRepr, LogIdRepr};
 use crate::raft::{LogId, ReplicatedState, snapshot};
 use parking_lot::Mutex;
@@ -98,12 +98,10 @@ impl RaftSnapshotStore {
         at: Option<LogId>,
         and: impl Fn(&WriteTransaction) -> Result<(), redb::Error>,
     ) -> Result<(), StoreError> {
-        let (id, bytes) = (value::encode(&id), value::encode(&bytes));
+        let values =
+            [(key::SNAPSHOT_ID, value::encode(&id)), (key::SNAPSHOT, value::encode(&bytes))];
         let written = self.store.write(Durability::Immediate, |txn| {
-            let mut one = txn.open_table(SINGLETONS)?;
-            one.insert(key::SNAPSHOT_ID, id.as_slice())?;
-            one.insert(key::SNAPSHOT, bytes.as_slice())?;
-            drop(one);
+            insert_all(txn, &values)?;
             and(txn)
         });
         let reach = written.clone().map(|()| at);
@@ -117,11 +115,8 @@ fn read<T>(
     store: &MetaStore,
     decode: fn(&[u8]) -> Result<T, snapshot::DecodeError>,
 ) -> Result<Option<StoredRaftSnapshot<T>>, StoreError> {
-    let raw = store.read(|txn| {
-        let one = txn.open_table(SINGLETONS)?;
-        let get = |key| one.get(key).map(|held| held.map(|held| held.value().to_vec()));
-        Ok((get(key::SNAPSHOT_ID)?, get(key::SNAPSHOT)?))
-    })?;
+    let raw = store
+        .read(|txn| Ok((get_bytes(txn, key::SNAPSHOT_ID)?, get_bytes(txn, key::SNAPSHOT)?)))?;
     let (Some(id), Some(bytes)) = raw else { return Ok(None) };
     let damaged =
         |cause: &dyn std::error::Error| store.error(format!("{}: {cause}", key::SNAPSHOT));

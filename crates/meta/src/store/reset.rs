@@ -1,7 +1,9 @@
 //! Store operations for cluster recovery: replay, reset and replacement.
 
 use super::raft_snapshots::RaftSnapshotStore;
-use super::{FILE, LOG, LogStore, MetaStore, SINGLETONS, StoreError, create, fill, key, value};
+use super::{
+    FILE, LOG, LogStore, MetaStore, SINGLETONS, StoreError, create, fill, insert_all, key, value,
+};
 use crate::MetaError;
 use crate::group::Incarnation;
 use crate::raft::repr::{LogIdRepr, VoteRepr};
@@ -34,7 +36,7 @@ impl MetaStore {
         if entries.first().is_some_and(|first| first.log_id.index != next) {
             return Err(self.error("there is a gap between its snapshot and its log"));
         }
-        let confirmed = self.get::<LogIdRepr>(key::COMMITTED)?.map(|at| at.index());
+        let confirmed = self.log_id(key::COMMITTED)?.map(|at| at.index);
         let confirmed = confirmed.max(state.last.map(|last| last.index));
         for entry in entries {
             state.apply(entry);
@@ -51,12 +53,8 @@ impl MetaStore {
         incarnation: Incarnation,
     ) -> Result<(), StoreError> {
         let (cluster, incarnation) = (value::encode(&cluster), value::encode(&incarnation));
-        self.write(Durability::Immediate, |txn| {
-            let mut one = txn.open_table(SINGLETONS)?;
-            one.insert(key::CLUSTER, cluster.as_slice())?;
-            one.insert(key::INCARNATION, incarnation.as_slice())?;
-            Ok(())
-        })
+        let values = [(key::CLUSTER, cluster), (key::INCARNATION, incarnation)];
+        self.write(Durability::Immediate, |txn| insert_all(txn, &values))
     }
 
     /// Discards the Raft state in one transaction, so that the node joins `incarnation` as a new
@@ -103,9 +101,8 @@ impl MetaStore {
             kept.map_err(|error| fail(error.to_string()))?;
         }
         let Some(last) = state.last else {
-            return Err(fail(
-                "the catalogue has no applied log entry to initialise the store from".to_owned(),
-            ));
+            let cause = "the catalogue has no applied log entry to initialise the store from";
+            return Err(fail(cause.to_owned()));
         };
         let vote = Vote::new(last.leader_id.term, last.leader_id.node_id);
         let values = [
@@ -122,13 +119,8 @@ impl MetaStore {
         let made = create(dir, &path, |db| {
             fill(db, node)?;
             let txn = db.begin_write()?;
-            let mut one = txn.open_table(SINGLETONS)?;
-            for (key, value) in &values {
-                one.insert(key, value.as_slice())?;
-            }
-            drop(one);
-            txn.commit()?;
-            Ok(())
+            insert_all(&txn, &values)?;
+            Ok(txn.commit()?)
         });
         made.map_err(|error| fail(error.to_string()))
     }

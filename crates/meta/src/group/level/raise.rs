@@ -5,7 +5,7 @@ use super::{BlockReason, LevelBlocked, Survey};
 use crate::group::handle::LEADER_TIMEOUT;
 use crate::group::inner::GroupInner;
 use crate::group::message::GroupResponse;
-use crate::raft::{Proposal, RequestId};
+use crate::raft::Proposal;
 use crate::{Command, FeatureLevel};
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, sync::Arc};
@@ -88,13 +88,11 @@ impl GroupInner {
         let _no_joins = self.levels.admission.write().await;
         let all_surveyed = self.counted_nodes().keys().all(|node| survey.0.contains_key(node));
         if !all_surveyed || self.metrics().current_term != term {
-            return GroupResponse::Unsure(
-                "the metadata group changed during the survey".to_owned(),
-            );
+            let cause = "the metadata group changed during the survey";
+            return GroupResponse::Unsure(cause.to_owned());
         }
         let (level, since) = (survey.common_level(), *self.applied.borrow());
-        let command = Command::RaiseFeatureLevel { level };
-        let proposal = Proposal { request: RequestId::random(), since, command };
+        let proposal = Proposal::new(since, Command::RaiseFeatureLevel { level });
         match self.propose_here(proposal, LEADER_TIMEOUT).await {
             GroupResponse::Proposed { index, .. } => {
                 if catalogue.cluster().is_some() {

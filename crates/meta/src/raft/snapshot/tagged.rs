@@ -99,11 +99,6 @@ pub(super) fn decode(body: &[u8]) -> Result<ReplicatedState, DecodeError> {
         Arc::make_mut(&mut catalogue.deleted_stripes).push_back(DeletedStripe::read(payload)?);
     }
     let (last, membership) = position(&mut records)?;
-    let state = ReplicatedState {
-        last,
-        membership,
-        catalogue: Arc::new(catalogue),
-        answers: records.optional(ANSWERS)?,
-    };
-    records.finish("snapshot").map(|()| state)
+    let (catalogue, answers) = (Arc::new(catalogue), records.optional(ANSWERS)?);
+    records.finish("snapshot").map(|()| ReplicatedState { last, membership, catalogue, answers })
 }
