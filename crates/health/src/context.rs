@@ -5,19 +5,30 @@ use crate::{
     metrics::Metrics,
 };
 use holdfast_cluster::{Cluster, security::Security};
-use holdfast_local::disks::DiskInventory;
 use holdfast_protect::backups::Backups;
 use holdfast_serving::portals::Portals;
 use std::sync::Arc;
 
 /// What views, conditions and metrics read, and what they remember between requests.
 pub struct HealthContext {
-    pub cluster: Cluster,
-    pub security: Arc<Security>,
-    pub backups: Backups,
-    pub disks: DiskInventory,
-    pub portals: Arc<Portals>,
+    pub(crate) cluster: Cluster,
+    pub(crate) security: Arc<Security>,
+    pub(crate) backups: Backups,
+    pub(crate) portals: Arc<Portals>,
     pub diagnostics: Diagnostics,
     pub metrics: Metrics,
-    pub shared: SharedResults,
+    pub(crate) shared: SharedResults,
+}
+
+impl HealthContext {
+    pub fn new(
+        cluster: Cluster,
+        security: Arc<Security>,
+        backups: Backups,
+        portals: Arc<Portals>,
+        diagnostics: Diagnostics,
+    ) -> Self {
+        let (metrics, shared) = Default::default();
+        Self { cluster, security, backups, portals, diagnostics, metrics, shared }
+    }
 }

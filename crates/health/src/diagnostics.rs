@@ -13,14 +13,10 @@ pub(crate) mod restricted_users;
 mod sampler;
 mod shared;
 
-pub(crate) use forecast::full_in_s;
-pub(crate) use probe::WINDOW as PROBE_WINDOW;
-pub(crate) use shared::Shared;
-
 use holdfast_cluster::{
-    Cluster,
+    Cluster, SummedStatus,
     peer::{
-        ClientWaits, DiagnosticsQuery, DiagnosticsResponse, Exceptions, HealthHistory,
+        ClientWaits, DiagnosticsQuery, DiagnosticsResponse, DiskPace, Exceptions, HealthHistory,
         ThrottledSample,
     },
 };
@@ -29,6 +25,7 @@ use holdfast_local::{Config, disks::DiskInventory, space::FILE_SYSTEM_MAX};
 use holdfast_serving::{connection_limiter::ConnectionLimiter, iscsi_sessions, nvme_controllers};
 use holdfast_types::DriveId;
 use parking_lot::Mutex;
+use shared::Shared;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 
@@ -37,7 +34,7 @@ const EXCEPTIONS_AGE_MAX: Duration = Duration::from_millis(100);
 
 /// The state with which a node answers diagnostics queries.
 pub struct Diagnostics {
-    disks: DiskInventory,
+    pub(crate) disks: DiskInventory,
     connections: ConnectionLimiter,
     iscsi_secrets: Option<PathBuf>,
     nvme_hosts: Option<PathBuf>,
@@ -45,9 +42,9 @@ pub struct Diagnostics {
     rebuild_marks: Mutex<rebuild_marks::RebuildMarks>,
     exceptions: Shared<Result<Exceptions, ShardGone>>,
     pub restricted_users: restricted_users::RestrictedUsers,
-    /// [`forecast::UsageHistory::record`] must run as a task.
+    /// [`forecast::UsageHistory::reader`] must run as a task.
     pub usage: Arc<forecast::UsageHistory>,
-    /// [`disk_pace::DiskPaces::record`] must run as a task.
+    /// [`disk_pace::DiskPaces::reader`] must run as a task.
     pub paces: Arc<disk_pace::DiskPaces>,
     /// The result of this node's last survey, or its copy of the leader's.
     pub(crate) history: watch::Sender<Arc<HealthHistory>>,
@@ -91,9 +88,8 @@ impl Diagnostics {
             }
             DiagnosticsQuery::History { known_ms } => {
                 let history = self.history.borrow().clone();
-                DiagnosticsResponse::History(
-                    (history.at_ms != known_ms).then(|| (*history).clone()),
-                )
+                let newer = (history.at_ms != known_ms).then(|| (*history).clone());
+                DiagnosticsResponse::History(newer)
             }
             DiagnosticsQuery::AnnouncePathFaults { from, faults } => {
                 cluster.record_announced_faults(from, faults);
@@ -115,11 +111,8 @@ impl Diagnostics {
             | DiagnosticsQuery::PathFaults
             | DiagnosticsQuery::LongWaits => unreachable!("the node's state answers {query:?}"),
             DiagnosticsQuery::Throttled(volume) => {
-                let engine = holdfast_cluster::SummedStatus::of(
-                    cluster.shard.status_of(volume.stripes().collect()).await?,
-                )
-                .volumes
-                .pop();
+                let status = cluster.shard.status_of(volume.stripes().collect()).await?;
+                let engine = SummedStatus::of(status).volumes.pop();
                 let time =
                     engine.map(|it| ThrottledSample::between(Default::default(), it.counters));
                 DiagnosticsResponse::Throttled(time)
@@ -137,7 +130,7 @@ impl Diagnostics {
         Ok(ClientWaits { longest_ms, cut_off_users: self.restricted_users.cut_off(cluster) })
     }
 
-    fn disk_paces(&self) -> Vec<(holdfast_types::DriveId, holdfast_cluster::peer::DiskPace)> {
+    fn disk_paces(&self) -> Vec<(DriveId, DiskPace)> {
         let mut paces = self.paces.report();
         for (drive, pace) in &mut paces {
             pace.is_hung |= pace.recent_us.is_none() && self.disks.is_check_overdue(*drive);

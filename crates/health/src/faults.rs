@@ -9,7 +9,7 @@ use holdfast_api::{
 };
 use holdfast_meta::Catalogue;
 use holdfast_types::mutant::{Mutant, active_in_process};
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// The wait for the conditions. It allows for two rounds of queries to a silent node.
@@ -19,7 +19,7 @@ const NAMED_MAX: usize = 3;
 
 impl HealthContext {
     pub async fn with_faults(
-        self: &std::sync::Arc<Self>,
+        self: &Arc<Self>,
         mut error: ErrorBody,
         dependencies: &[Dependency],
         named: NamedObjects,

@@ -8,14 +8,13 @@ mod backups;
 mod cluster;
 mod credentials;
 mod disks;
-mod drills;
 mod group;
 mod idle;
 mod shards;
 mod text;
 mod volumes;
 
-pub(crate) use cluster::{Survey, SurveyedVolume};
+pub(crate) use cluster::Survey;
 
 use crate::context::HealthContext;
 use holdfast_cluster::SummedStatus;
@@ -30,7 +29,10 @@ use holdfast_types::{DriveId, NodeId, VolumeId};
 use idle::IdleTracker;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
-use text::{MetricKind, MetricsPage};
+use text::{
+    MetricKind::{Counter, Gauge, Histogram},
+    MetricsPage,
+};
 
 /// What the page needs to remember between scrapes.
 #[derive(Default)]
@@ -80,48 +82,44 @@ impl Metrics {
 
     /// Renders the page.
     pub async fn page(&self, context: &HealthContext, detail: Detail) -> Result<String, ShardGone> {
-        let shards = &context.cluster.shard;
+        let (cluster, shards) = (&context.cluster, &context.cluster.shard);
         let status = shard_exports::with_connections(shards, shards.status().await?).await?;
-        let (shard, catalogue) = (SummedStatus::of(status), context.cluster.catalogue());
+        let (shard, catalogue) = (SummedStatus::of(status), cluster.catalogue());
         let idle = self.track_idle(&shard, &catalogue);
         let sources = MetricSources {
-            me: context.cluster.me.id,
+            me: cluster.me.id,
             shard,
             idle: if detail == Detail::Full { BTreeSet::new() } else { idle },
-            spaces: space::of_drives(&context.cluster.shard).await?,
-            disks: context.disks.clone(),
-            fill_limits: context.cluster.rules.fill_limits,
-            meta: context.cluster.meta.status(),
+            spaces: space::of_drives(shards).await?,
+            disks: context.diagnostics.disks.clone(),
+            fill_limits: cluster.rules.fill_limits,
+            meta: cluster.meta.status(),
             catalogue,
         };
         let mut page = MetricsPage::default();
-        let about = [("version", env!("CARGO_PKG_VERSION")), ("node", &*context.cluster.me.name)];
+        let about = [("version", env!("CARGO_PKG_VERSION")), ("node", &*cluster.me.name)];
         let help = "Build information of the running program.";
-        page.family("holdfast_build_info", MetricKind::Gauge, help).add(&about, 1);
+        page.gauge("holdfast_build_info", help).add(&about, 1);
         sources.volume_io(&mut page);
         sources.volume_states(&mut page);
         sources.replicas(&mut page);
         sources.rebuilds(&mut page);
         sources.disks(&mut page);
-        let usage = context.cluster.shard.each(|shard| async move { shard.usage() }).await?;
+        let usage = shards.each(|shard| async move { shard.usage() }).await?;
         shards::write(&usage, &mut page);
         sources.leases(&mut page);
         sources.group(&mut page);
-        backups::write(context, &mut page);
-        drills::write(&context.cluster, &mut page);
+        sources.backups(cluster, &mut page);
+        sources.protection(&context.backups.registry.reports(None), &mut page);
+        sources.drills(cluster, &mut page);
         let survey = self.survey.lock().clone();
         if let Some(survey) = survey {
             survey.write(&mut page);
             sources.credentials(&mut page);
         }
         let help = "Volumes that this node's control plane has examined, by the kind of work.";
-        let mut work =
-            page.family("holdfast_control_volumes_examined_total", MetricKind::Counter, help);
-        context
-            .cluster
-            .work
-            .totals()
-            .for_each(|(kind, volumes)| work.add(&[("work", kind)], volumes));
+        let mut work = page.family("holdfast_control_volumes_examined_total", Counter, help);
+        cluster.work.totals().for_each(|(kind, volumes)| work.add(&[("work", kind)], volumes));
         Ok(page.0)
     }
 }
@@ -129,13 +127,7 @@ impl Metrics {
 impl MetricSources {
     /// The name of a volume, or the id of one that was deleted, whose name may be in use again.
     fn volume(&self, id: VolumeId) -> String {
-        self.catalogue
-            .volume(id)
-            .filter(|it| !it.is_retained())
-            .map_or_else(|| id.to_string(), |volume| volume.name.to_string())
-    }
-
-    fn node(&self, id: NodeId) -> String {
-        self.catalogue.node(id).map_or_else(|| id.to_string(), |node| node.name.clone())
+        let volume = self.catalogue.volume(id).filter(|it| !it.is_retained());
+        volume.map_or_else(|| id.to_string(), |it| it.name.to_string())
     }
 }

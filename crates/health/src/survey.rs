@@ -6,20 +6,21 @@ mod tasks;
 
 use crate::{
     context::HealthContext,
-    diagnostics::{api::ask, history},
-    metrics::{Survey, SurveyedVolume},
-    view::{ClusterView, has_health},
+    diagnostics::{
+        api::ask,
+        history::{self, Tasks},
+    },
+    metrics::Survey,
+    view::ClusterView,
 };
 use holdfast_cluster::{
-    QUORUM_SILENT_MS_MAX, REPORT_MAX, Scope,
-    peer::{DiagnosticsQuery, DiagnosticsResponse, QueryError},
+    QUORUM_SILENT_MS_MAX, REPORT_MAX, Scope, SummedStatus,
+    peer::{DiagnosticsQuery, DiagnosticsResponse, NodeReport, QueryError},
     runner::{self, Controller, Next, Schedule},
 };
+use holdfast_local::space::SpaceReport;
 use holdfast_types::{DiskId, NodeId};
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 /// How often a node copies the leader's history or, if it surveys, looks for failures.
 const TICK: Duration = Duration::from_secs(1);
@@ -83,7 +84,10 @@ impl Controller for IdleSampler<'_> {
     }
 
     async fn pass(&mut self) -> Next {
-        self.0.sample_engines().await;
+        let HealthContext { cluster, metrics, .. } = self.0;
+        if let Ok(shard) = cluster.shard.status().await {
+            metrics.track_idle(&SummedStatus::of(shard), &cluster.catalogue());
+        }
         Next::Idle
     }
 }
@@ -98,14 +102,10 @@ impl HealthContext {
 
     /// The nodes that respond, each with its disks that work.
     async fn working_disks(&self) -> Vec<(NodeId, Vec<DiskId>)> {
-        let reports = self.cluster.summaries().await.into_iter();
-        let working = reports.map(|(node, report)| {
-            (
-                node,
-                report.disks.iter().filter(|it| it.failure.is_none()).map(|it| it.disk).collect(),
-            )
-        });
-        working.collect()
+        let working = |report: NodeReport| {
+            report.disks.iter().filter(|it| it.failure.is_none()).map(|it| it.disk).collect()
+        };
+        self.cluster.summaries().await.into_iter().map(|(node, it)| (node, working(it))).collect()
     }
 
     /// Copies the leader's health history. Returns `false` if the leader's release keeps none.
@@ -114,48 +114,43 @@ impl HealthContext {
         let history = &self.diagnostics.history;
         let query = DiagnosticsQuery::History { known_ms: history.borrow().at_ms };
         match ask(&self.cluster, leader, query, REPORT_MAX).await {
-            Ok(DiagnosticsResponse::History(Some(newer))) => {
-                drop(history.send_replace(newer.into()))
-            }
+            Ok(DiagnosticsResponse::History(Some(newer))) => _ = history.send_replace(newer.into()),
             Err(QueryError::Unsupported(_)) => return false,
             _ => {}
         }
         true
     }
 
-    /// Advances the history and, if this node `reports`, the events and metrics. Returns the pause
-    /// before the next survey. `elapsed` is the age of the history.
+    /// Observes the cluster, and returns the pause before the next survey.
     async fn survey(&self, reports: bool, elapsed: Duration) -> Duration {
-        let context = self;
-        let scope = Scope::everything(context.cluster.node_ids().into_iter().filter(|_| reports));
-        let (mut view, spaces) =
-            tokio::join!(ClusterView::of_health(context, &[]), context.cluster.disk_space(&scope));
+        let scope = Scope::everything(self.cluster.node_ids().into_iter().filter(|_| reports));
+        let (view, spaces) =
+            tokio::join!(ClusterView::of_health(self, &[]), self.cluster.disk_space(&scope));
         // Discard the survey if this node cannot even query itself, as happens during a shutdown.
-        if !view.evidence.is_up(context.cluster.me.id) {
+        if !view.evidence.is_up(self.cluster.me.id) {
             return PAUSE_MIN;
         }
-        let tasks = tasks::unfinished(context, &view).await;
+        let blockers = self.cluster.meta.level_blockers().await;
+        let shortfalls = provisioning::shortfalls(&self.cluster).await;
+        let tasks = tasks::unfinished(&self.cluster, &view, &blockers, shortfalls);
+        self.record(view, tasks, reports.then_some(spaces), elapsed)
+    }
+
+    /// Advances the history, whose age is `elapsed`. A node that reports for the cluster has measured
+    /// the `spaces`, and also records the events and metrics.
+    fn record(
+        &self,
+        mut view: ClusterView,
+        tasks: Tasks,
+        spaces: Option<Vec<SpaceReport>>,
+        elapsed: Duration,
+    ) -> Duration {
         view.evidence.task_names = view.task_names(tasks.keys().map(|(subject, _)| subject), None);
         let (conditions, events) = history::advance(&mut view.evidence, tasks, elapsed);
-        context.diagnostics.history.send_replace(view.evidence.history.clone());
-        if reports {
-            events.into_iter().for_each(|event| context.cluster.events.record(event));
-            let used: BTreeMap<_, _> =
-                spaces.into_iter().flat_map(|space| space.replicas).collect();
-            let used_bytes = |it| holdfast_volumes::trash::api::used_bytes(it, &used);
-            let volumes =
-                view.catalogue.volumes().filter(|it| has_health(it)).map(|it| SurveyedVolume {
-                    id: it.id,
-                    name: it.shown_name(),
-                    size_bytes: it.size_bytes,
-                    used_bytes: used_bytes(it),
-                });
-            self.metrics.publish(Some(Survey::new(
-                view.active_nodes(),
-                volumes.collect(),
-                view.catalogue.trash().map(|it| used_bytes(it).unwrap_or(0)).collect(),
-                conditions,
-            )));
+        self.diagnostics.history.send_replace(view.evidence.history.clone());
+        if let Some(spaces) = spaces {
+            events.into_iter().for_each(|event| self.cluster.events.record(event));
+            self.metrics.publish(Some(Survey::new(&view, spaces, conditions)));
         }
         PAUSE_PER_VOLUME * view.catalogue.volume_count() as u32
             + PAUSE_PER_EXAMINED * view.evidence.volumes.len() as u32
@@ -173,13 +168,6 @@ impl HealthContext {
                 self.cluster.silent_ms(leader).await.is_some_and(|ms| ms > QUORUM_SILENT_MS_MAX)
             }
             None => true,
-        }
-    }
-
-    async fn sample_engines(&self) {
-        if let Ok(shard) = self.cluster.shard.status().await {
-            self.metrics
-                .track_idle(&holdfast_cluster::SummedStatus::of(shard), &self.cluster.catalogue());
         }
     }
 }

@@ -3,45 +3,36 @@
 mod ask;
 mod changes;
 mod collect;
+mod disks;
 mod drains;
 mod evidence;
 mod failover_keys;
 mod obstacles;
-pub(crate) mod qos;
 pub(crate) mod rebuild_progress;
 mod restricted;
 pub mod search;
-mod stripes;
 mod suspects;
-mod trash;
 pub mod usage;
+mod volumes;
 
 use crate::diagnostics::diagnosis::{Conditions, Evidence};
-use holdfast_api::types::{
-    Attachment, Cluster, DiskFullness, DiskLimits, DiskStatus, Health, NodeDuty, NodeRole,
-    NodeStatus, Placement, ReplicaState, ReplicaStatus, VolumePhase, VolumeState, VolumeStatus,
-    ZoneRule,
-};
+use holdfast_api::types::{Cluster, NodeDuty, NodeRole, NodeStatus};
 use holdfast_cluster::{
     NodeStates, QUORUM_SILENT_MS_MAX, SILENT_MS,
-    peer::{EngineReport, NodeReport, ReplicaReport},
+    peer::{NodeReport, Topic},
     uri,
 };
-use holdfast_local::{
-    disks::UnopenedDisk,
-    space::{SpaceReport, blame_snapshots},
-};
+use holdfast_local::{disks::UnopenedDisk, space::SpaceReport};
 use holdfast_meta::{
-    Catalogue, Drive, FillLimits, Fullness, LifecyclePhase, MetaStatus, Node, Presence,
-    SchedulingState, StripeRef, TagOwner, Volume, ZonePolicy,
+    Catalogue, FillLimits, LifecyclePhase, MetaStatus, Node, Presence, SchedulingState, TagOwner,
+    Volume,
 };
-use holdfast_protect::snapshots;
-use holdfast_serving::{
-    nvme_paths,
-    portals::{self, Portals},
+use holdfast_serving::portals::Portals;
+use holdfast_types::{DiskId, DriveId, NodeId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
-use holdfast_types::{DriveId, NodeId, ReplicaId};
-use std::{collections::BTreeMap, sync::Arc};
 
 /// A snapshot of the cluster: the locally applied catalogue and the status of each reachable node.
 pub struct ClusterView {
@@ -52,9 +43,10 @@ pub struct ClusterView {
     pub conditions: Conditions,
     meta: MetaStatus,
     pub states: NodeStates,
+    late_topics: BTreeSet<(NodeId, Topic)>,
     spaces: BTreeMap<DriveId, SpaceReport<DriveId>>,
     /// The parts without space. Another part of their drive may have some.
-    full_parts: Vec<holdfast_types::DiskId>,
+    full_parts: Vec<DiskId>,
     /// The space that only snapshots hold on each disk.
     snapshot_bytes: BTreeMap<DriveId, u64>,
     /// The data in the trash on each drive that is short of space.
@@ -90,15 +82,12 @@ impl ClusterView {
 
     /// The cluster's id and the state of its metadata group.
     pub fn cluster(&self) -> Cluster {
+        let blind_spot = self.conditions.blind_spot.map(str::to_owned);
         Cluster {
             id: self.meta.cluster.map(|id| id.to_string()),
             leader: self.meta.leader.map(|node| self.name(node)),
             term: self.meta.term,
-            stale: self
-                .evidence
-                .stale
-                .clone()
-                .or_else(|| self.conditions.blind_spot.map(str::to_owned)),
+            stale: self.evidence.stale.clone().or(blind_spot),
         }
     }
 
@@ -175,328 +164,6 @@ impl ClusterView {
     fn tags(&self, tag_owner: TagOwner) -> Vec<String> {
         let (declared, given) = self.catalogue.tags(tag_owner);
         declared.union(&given).map(ToString::to_string).collect()
-    }
-
-    /// All disks, by node.
-    pub fn disks(&self) -> Vec<DiskStatus> {
-        let mut all: Vec<DiskStatus> =
-            self.catalogue.drives().map(|disk| self.disk(disk)).collect();
-        // A disk whose registration was rejected is listed only by its own node.
-        if let Some(report) = self.report(self.me.id) {
-            let unknown = |disk: &&holdfast_cluster::peer::DiskReport| {
-                let drive = disk.disk.drive();
-                let first_open =
-                    report.disks.iter().map(|it| it.disk).find(|it| it.drive() == drive);
-                first_open == Some(disk.disk) && self.catalogue.drive(drive).is_none()
-            };
-            all.extend(report.disks.iter().filter(unknown).map(|disk| {
-                self.disk(&Drive {
-                    id: disk.disk.drive(),
-                    node: self.me.id,
-                    path: disk.path.clone(),
-                    capacity_bytes: disk.capacity_bytes,
-                    ..Drive::default()
-                })
-            }));
-        }
-        all.sort_by(|a, b| (&a.node, &a.path).cmp(&(&b.node, &b.path)));
-        all
-    }
-
-    fn disk(&self, drive: &Drive) -> DiskStatus {
-        let report = self.report(drive.node);
-        let live = report.and_then(|report| report.drive(drive.id));
-        let live = live.as_ref();
-
-        let missing = report.is_some() && live.is_none();
-        // Count replicas that await deletion only on a working disk, because a failed or absent
-        // disk never confirms a deletion.
-        let works = live.is_some_and(|live| live.failure.is_none());
-        let undeleted =
-            self.catalogue.dropped().filter(|gone| works && gone.copy.disk.drive() == drive.id);
-        DiskStatus {
-            id: drive.id.to_string(),
-            node: self.name(drive.node),
-            path: drive.path.clone(),
-            capacity_bytes: drive.capacity_bytes,
-            replicas: (self.catalogue.drive_replicas(drive.id) + undeleted.count()) as u64,
-            backend: live.map(|live| live.backend.clone()),
-            free_bytes: live.map(|live| live.free_bytes),
-            available_bytes: self.spaces.get(&drive.id).map(|space| space.free_bytes),
-            used_bytes: self.spaces.get(&drive.id).map(|space| space.used_bytes),
-            other_bytes: self.spaces.get(&drive.id).map(|it| it.other_bytes(drive.capacity_bytes)),
-            wal_free_bytes: live.map(|live| live.wal_free_bytes),
-            failure: match live {
-                Some(live) => live.failure.clone(),
-                None if missing => report
-                    .and_then(|report| report.failure_of_open_part(drive.id))
-                    .or_else(|| Some(self.why_missing(drive))),
-                None => None,
-            },
-            recovery: live.map(|live| live.recovery.clone().into()),
-            tags: self.tags(TagOwner::Disk(drive.id)),
-            used_percent: self.spaces.get(&drive.id).map(|space| space.space().percent()),
-            fullness: match self.catalogue.drive_fullness(drive.id) {
-                Fullness::Normal => DiskFullness::Room,
-                Fullness::Nearly => DiskFullness::NearlyFull,
-                Fullness::Full => DiskFullness::Full,
-            },
-            limits: Some(self.limits(drive.id)),
-            draining: drive.draining,
-            snapshot_bytes: self.snapshot_bytes.get(&drive.id).copied(),
-            trash_bytes: self.trash_bytes.get(&drive.id).copied(),
-            reserved_bytes: Some(self.catalogue.reserved_bytes(drive.id)).filter(|it| *it > 0),
-            provisionable_bytes: self.catalogue.provisionable_bytes(drive),
-            space_warning: self.space_warning(drive),
-            shards: drive.id.is_divided().then(|| drive.id.parts().len() as u8),
-        }
-    }
-
-    /// Whether a drive has answered, and is full or nearly full. This also checks the live usage,
-    /// because the catalogue learns of a full disk only after some seconds.
-    fn is_short(&self, drive: DriveId) -> bool {
-        self.spaces.get(&drive).is_some_and(|it| {
-            self.catalogue.drive_fullness(drive) != Fullness::Normal
-                || it.space().percent() >= self.limits(drive).nearly_full.min(99)
-        })
-    }
-
-    /// Warns if snapshots are filling a disk.
-    fn space_warning(&self, drive: &Drive) -> Option<String> {
-        let space = self.spaces.get(&drive.id)?.space();
-        let snapshot_bytes =
-            self.snapshot_bytes.get(&drive.id).filter(|_| self.is_short(drive.id))?;
-        blame_snapshots(space.used_bytes, *snapshot_bytes)
-    }
-
-    /// Explains why a disk is not open. Only its own node knows the cause, and records it as an
-    /// event.
-    fn why_missing(&self, drive: &Drive) -> String {
-        let mut here = self.unopened.iter().filter(|_| drive.node == self.me.id);
-        match here.find(|unopened| unopened.config.path.as_os_str() == &*drive.path) {
-            Some(unopened) => unopened.cause.clone(),
-            None => "its node has not opened the disk; see `holdfast events`".to_owned(),
-        }
-    }
-
-    fn limits(&self, drive: DriveId) -> DiskLimits {
-        let own = self.catalogue.fill_limits(drive);
-        let FillLimits { nearly_full, full } = own.unwrap_or(self.fill_limits);
-        DiskLimits { nearly_full, full, own: own.is_some() }
-    }
-
-    /// The volumes that match, by name.
-    pub fn volumes(&self, matches: fn(&Volume) -> bool) -> Vec<VolumeStatus> {
-        let shown = self.catalogue.volumes().filter(|volume| matches(volume));
-        let mut all: Vec<_> = shown.map(|volume| self.status(volume)).collect();
-        all.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
-        all
-    }
-
-    fn engine(&self, stripe: StripeRef<'_>) -> Option<&EngineReport> {
-        self.report(stripe.volume.attached?.node)?.engine(stripe.id)
-    }
-
-    fn replica(&self, node: NodeId, replica: ReplicaId) -> Option<&ReplicaReport> {
-        self.report(node)?.replica(replica)
-    }
-
-    pub(crate) fn status(&self, volume: &Volume) -> VolumeStatus {
-        let sum = self.sum_stripes(volume);
-        VolumeStatus {
-            health: match volume.phase {
-                LifecyclePhase::Active => self.conditions.health(volume.id),
-                LifecyclePhase::Deleting => Health::default(),
-            },
-            conditions: self.conditions.of_volume(volume.id).cloned().collect(),
-            name: volume.shown_name(),
-            id: volume.shown_id(),
-            size_bytes: volume.size_bytes,
-            logical_block_bytes: volume.logical_block_bytes,
-            stripes: volume.id.is_striped().then(|| volume.id.stripe_count()),
-            wrapped_by: self.catalogue.wrapped_key(volume.id).map(holdfast_keys::wrapped_by),
-            phase: match volume.phase {
-                LifecyclePhase::Active => VolumePhase::Active,
-                LifecyclePhase::Deleting => VolumePhase::Deleting,
-            },
-            state: sum.state,
-            attached: volume.attached.map(|attached| Attachment {
-                node: self.name(attached.node),
-                home: self.name(self.catalogue.attached_node(volume).unwrap_or(attached.node)),
-                uri: self.uri(volume, attached.node),
-                nvme: nvme_paths::describe(&self.portals, self.me.id, &self.catalogue, volume),
-                iscsi: uri::of_target(&portals::target(
-                    &self.portals,
-                    self.me.id,
-                    &self.catalogue,
-                    volume,
-                )),
-                read_only: attached.read_only,
-                shared: self.catalogue.is_shared(volume.id),
-                users: self
-                    .catalogue
-                    .users(volume)
-                    .into_iter()
-                    .map(|(node, by)| (self.name(node), by.get()))
-                    .collect(),
-                readers: volume
-                    .readers
-                    .iter()
-                    .copied()
-                    .map(|node| (self.name(node), self.uri(volume, node)))
-                    .collect(),
-            }),
-            attachment: self.catalogue.attachment_no(volume.id).get(),
-            epoch: volume.epoch.get(),
-            generation: sum.generation,
-            replicas_wanted: volume.settings.replicas,
-            min_replicas: volume.min_replicas(),
-            commit_lsn: sum.commit_lsn,
-            applied_lsn: sum.applied_lsn,
-            sessions: sum.sessions,
-            in_flight: sum.in_flight,
-            counters: sum.counters.into(),
-            replicas: sum.replicas,
-            clients: Vec::new(),
-            relays: self.catalogue.relays(volume.id).map(|node| self.name(node)).collect(),
-            moves_to: self.catalogue.moves_to(volume.id).map(|node| self.name(node)),
-            notes: Vec::new(),
-            scrub: None,
-            placement: self.placement(volume),
-            backups: holdfast_protect::backups::api::transfers::summary(&self.catalogue, volume),
-            origin: volume.cloned_from().map(snapshots::api::status::origin),
-            snapshots: self.catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count()
-                as u32,
-            labels: volume.settings.labels.clone(),
-            qos: qos::to_api(volume),
-            deletion_protection: volume.settings.deletion_protection,
-            stay: volume.stay_in_trash(),
-        }
-    }
-
-    fn placement(&self, volume: &Volume) -> Placement {
-        let rules = self.catalogue.placement_rules(volume.id);
-        Placement {
-            tags: rules.tags.iter().map(ToString::to_string).collect(),
-            zones: match rules.zones {
-                ZonePolicy::Soft => ZoneRule::Soft,
-                ZonePolicy::Hard => ZoneRule::Hard,
-            },
-            local: self.catalogue.is_local(volume.id),
-            spread_group: volume.settings.spread_group.as_ref().map(ToString::to_string),
-            reserve: volume.settings.reserve,
-            problem: volume.stripes().find_map(|it| Some(self.lasting_obstacle(it)?.to_string())),
-        }
-    }
-
-    fn uri(&self, volume: &Volume, node: NodeId) -> Option<String> {
-        let reported = self.states.known.get(&node).and_then(|it| it.nbd_plain);
-        let tls = uri::TlsPolicy { nbd_plain: reported.unwrap_or(self.tls.nbd_plain), ..self.tls };
-        tls.advertised_export(&self.catalogue.node(node)?.nbd, volume.name.as_str())
-    }
-
-    fn state(&self, stripe: StripeRef<'_>, engine: Option<&EngineReport>) -> VolumeState {
-        let Some(attached) = stripe.volume.attached else {
-            return match stripe.volume.phase {
-                LifecyclePhase::Active if stripe.volume.is_in_trash() => {
-                    VolumeState::InTrash(stripe.volume.name.to_string())
-                }
-                LifecyclePhase::Active if stripe.volume.is_retained() => {
-                    VolumeState::Retained(stripe.volume.name.to_string())
-                }
-                LifecyclePhase::Active => VolumeState::Detached,
-                LifecyclePhase::Deleting => VolumeState::Deleting,
-            };
-        };
-        let Some(report) = self.report(attached.node) else { return VolumeState::Unreachable };
-        let since = self.catalogue.attachment_generation(stripe.volume.id).map(|it| it.since);
-        match (engine, report.obstacle(stripe.id)) {
-            (Some(engine), None) if since.is_some_and(|it| engine.epoch <= it) => {
-                let reason = "its node still runs the engine of an earlier attachment";
-                VolumeState::Attaching(Some(reason.to_owned()))
-            }
-            (Some(engine), _) if engine.serving => VolumeState::Serving,
-            (_, Some(obstacle)) => VolumeState::Attaching(Some(obstacle.to_string())),
-            // An engine whose state is `serving` counts as attaching until clients can open the
-            // volume.
-            (Some(engine), None) if engine.state != VolumeState::Serving => engine.state.clone(),
-            (_, None) => VolumeState::Attaching(None),
-        }
-    }
-
-    fn replica_state(
-        &self,
-        stripe: StripeRef<'_>,
-        copy: &holdfast_meta::ReplicaMember,
-    ) -> ReplicaState {
-        use ReplicaState::{
-            AtRisk, Creating, Deleting, Down, Idle, Joining, Lost, Streaming, Suspect, Unreachable,
-        };
-        // The voters of a detached volume stay idle while a maintenance engine comes and goes.
-        let maintains = || {
-            let node =
-                stripe.volume.maintenance_node.filter(|_| stripe.set.learners.contains(copy))?;
-            self.report(node)?.engine(stripe.id).filter(|it| it.state == VolumeState::Serving)
-        };
-        let engine = self.engine(stripe).filter(|engine| engine.serving).or_else(maintains);
-        let member = engine.and_then(|it| it.members.iter().find(|it| it.replica == copy.replica));
-        let seen = member.map(|member| member.state.clone());
-        let Some(report) = self.report(copy.node) else {
-            // The engine reports `joining` while it retries fencing an unresponsive node. Show that
-            // as unreachable, so that it is not mistaken for a rebuild.
-            return seen.filter(|state| *state != Joining).unwrap_or(Unreachable);
-        };
-        let disk_works = report.disks.iter().any(|it| it.disk == copy.disk && it.failure.is_none());
-        match (seen, report.replica(copy.replica)) {
-            (_, None) if copy.ready => Lost,
-            (Some(Streaming), _) if !disk_works => AtRisk,
-            (None, _) if !disk_works && report.is_on_surviving_part(copy.replica) => AtRisk,
-            (Some(Down), _) if copy.ready => Down,
-            _ if !disk_works => Lost,
-            (Some(state), _) => state,
-            (None, Some(held)) if held.suspect => Suspect,
-            (None, Some(_)) if stripe.doubts.contains_key(&copy.replica) => Suspect,
-            (None, Some(_)) if stripe.volume.phase == LifecyclePhase::Deleting => Deleting,
-            (None, Some(_)) => Idle,
-            (None, None) => Creating,
-        }
-    }
-
-    fn copy(
-        &self,
-        stripe: StripeRef<'_>,
-        copy: &holdfast_meta::ReplicaMember,
-        voter: bool,
-        engine: Option<&EngineReport>,
-    ) -> ReplicaStatus {
-        let held = self.replica(copy.node, copy.replica);
-        let seen = engine.filter(|engine| engine.serving).and_then(|engine| {
-            let member = engine.members.iter().find(|member| member.replica == copy.replica)?;
-            Some((engine, member))
-        });
-        ReplicaStatus {
-            id: copy.replica.to_string(),
-            node: self.name(copy.node),
-            disk: copy.disk.drive().to_string(),
-            voter,
-            ready: copy.ready,
-            stripe: stripe.volume.id.is_striped().then(|| stripe.id.place().index),
-            state: self.replica_state(stripe, copy),
-            lag: seen
-                .map(|(engine, member)| engine.last.get().saturating_sub(member.matched.get())),
-            last_lsn: held.map(|held| held.last.get()),
-            applied_lsn: held.map(|held| held.applied.get()),
-            fill: None,
-            used_bytes: self.spaces.get(&copy.disk.drive()).and_then(|space| {
-                let at =
-                    space.replicas.binary_search_by_key(&copy.replica, |(replica, _)| *replica);
-                Some(space.replicas[at.ok()?].1)
-            }),
-            moves_to: self.catalogue.replica_move(copy.replica).and_then(|wanted| {
-                let drive = self.catalogue.drive(wanted.to.drive())?;
-                Some(self.name(drive.node))
-            }),
-        }
     }
 }
 

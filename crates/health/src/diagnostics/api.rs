@@ -4,7 +4,7 @@ mod activity;
 mod evidence;
 mod health_summary;
 
-use super::{Shared, diagnosis};
+use super::{diagnosis, shared::Shared};
 use crate::{context::HealthContext, view::ClusterView};
 use activity::ClusterLoad;
 use futures_util::future::join_all;
@@ -17,6 +17,7 @@ use holdfast_cluster::{
         DiagnosticsQuery, DiagnosticsResponse, LoadSample, PeerQuery, PeerResponse, QueryError,
     },
 };
+use holdfast_meta::BoxFuture;
 use holdfast_types::NodeId;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -30,7 +31,7 @@ const HEALTH_AGE_MAX: Duration = Duration::from_secs(4);
 
 /// The results that all callers of this node's API share.
 #[derive(Default)]
-pub struct SharedResults {
+pub(crate) struct SharedResults {
     load: Shared<ClusterLoad>,
     health: Arc<Shared<ClusterHealth>>,
     /// Only callers that ask at the same time share the explanation of the cluster.
@@ -42,15 +43,38 @@ impl HealthContext {
         self.shared.load.get(LOAD_AGE_MAX, ClusterLoad::collect(&self.cluster)).await
     }
 
-    pub(crate) fn cluster_health(
-        self: &Arc<Self>,
-    ) -> holdfast_meta::BoxFuture<'static, Arc<ClusterHealth>> {
+    pub(crate) fn cluster_health(self: &Arc<Self>) -> BoxFuture<'static, Arc<ClusterHealth>> {
         let age = HEALTH_AGE_PER_VOLUME * self.cluster.catalogue().volume_count() as u32;
         let (context, shared) = (self.clone(), self.shared.health.clone());
         Box::pin(async move {
             let collect = async { ClusterHealth::new(ClusterView::of_health(&context, &[]).await) };
             shared.get(age.clamp(HEALTH_AGE_MIN, HEALTH_AGE_MAX), collect).await
         })
+    }
+
+    pub async fn activity(self: &Arc<Self>, filter: ActivityFilter) -> Result<Activity, ErrorBody> {
+        let only = filter.volume.as_ref().map(|name| errors::volume(&self.cluster, name));
+        let only = only.transpose()?.map(|volume| volume.id);
+        let (load, health) = tokio::join!(self.cluster_load(), self.cluster_health());
+        Ok(load.activity(self, &health, only, &filter))
+    }
+
+    pub async fn summary(self: &Arc<Self>) -> HealthSummary {
+        self.cluster_health().await.summary.clone()
+    }
+
+    pub async fn explain_cluster(&self) -> Explanation {
+        let explain = async {
+            let load = self.cluster_load().await;
+            diagnosis::diagnose(&evidence::of_cluster(self, &load).await)
+        };
+        let shared = self.shared.explanation.get(Duration::from_millis(100), explain);
+        shared.await.as_ref().clone()
+    }
+
+    pub async fn explain_volume(&self, name: &str) -> Result<Explanation, ErrorBody> {
+        let volume = errors::volume(&self.cluster, name)?;
+        Ok(diagnosis::diagnose(&evidence::of_volume(self, &volume).await))
     }
 }
 
@@ -79,31 +103,4 @@ async fn loads(
         }
     };
     join_all(nodes.into_iter().map(load)).await.into_iter().collect()
-}
-
-impl HealthContext {
-    pub async fn activity(self: &Arc<Self>, filter: ActivityFilter) -> Result<Activity, ErrorBody> {
-        let only = filter.volume.as_ref().map(|name| errors::volume(&self.cluster, name));
-        let only = only.transpose()?.map(|volume| volume.id);
-        let (load, health) = tokio::join!(self.cluster_load(), self.cluster_health());
-        Ok(load.activity(self, &health, only, &filter))
-    }
-
-    pub async fn summary(self: &Arc<Self>) -> HealthSummary {
-        self.cluster_health().await.summary.clone()
-    }
-
-    pub async fn explain_cluster(&self) -> Explanation {
-        let explain = async {
-            let load = self.cluster_load().await;
-            diagnosis::diagnose(&evidence::of_cluster(self, &load).await)
-        };
-        let shared = self.shared.explanation.get(Duration::from_millis(100), explain);
-        shared.await.as_ref().clone()
-    }
-
-    pub async fn explain_volume(&self, name: &str) -> Result<Explanation, ErrorBody> {
-        let volume = errors::volume(&self.cluster, name)?;
-        Ok(diagnosis::diagnose(&evidence::of_volume(self, &volume).await))
-    }
 }

@@ -24,6 +24,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod throttling;
+mod tie_breakers;
 mod upgrades;
 mod waiting;
 
@@ -50,6 +51,7 @@ fn apply_rules(report: &mut Report<'_>) {
     availability::disks(report);
     tasks::stalled(report);
     tasks::drains(report);
+    tie_breakers::disks(report);
     latency::disks(report);
     slow_disks::disks(report);
     latency::round_trips(report);
@@ -57,6 +59,9 @@ fn apply_rules(report: &mut Report<'_>) {
         if let Some(reason) = blind_spots::reason(report, volume) {
             report.unknown.insert(volume.id.volume(), reason);
             continue;
+        }
+        if let Some(reason) = blind_spots::late_answer(evidence, volume) {
+            report.unknown.insert(volume.id.volume(), reason);
         }
         latency::bandwidth(report, volume);
         replicas::volume(report, volume);
@@ -104,12 +109,9 @@ fn summary(evidence: &Evidence, conditions: &Conditions, findings: &[Condition])
         return unknown;
     }
     let is_idle = evidence.trace(volume).map(|trace| trace.io.requests() == 0);
+    let is_held = findings.iter().any(|it| matches!(it.cause, Cause::Restore | Cause::Snapshot));
     let state = match (volume.engine, is_idle) {
-        (None, _)
-            if findings.iter().any(|it| matches!(it.cause, Cause::Restore | Cause::Snapshot)) =>
-        {
-            "healthy"
-        }
+        (None, _) if is_held => "healthy",
         // Only a deleted volume is shown under its id.
         (None, _) if volume.name == volume.id.volume().to_string() => {
             "healthy, but it was deleted and cannot be attached"

@@ -3,7 +3,7 @@
 
 use super::Diagnostics;
 use holdfast_cluster::{
-    Cluster, SILENT_MS,
+    Cluster, SILENT_MS, SummedStatus,
     peer::{Exceptions, Vitals},
 };
 use holdfast_engine::runtime::{Census, Shard, ShardGone};
@@ -19,11 +19,10 @@ impl Diagnostics {
         let census = cluster.shard.each(|shard| async move { shard.census() }).await?;
         let census = census.into_iter().collect();
         let disks = cluster.shard.status_of(Vec::new()).await?.disks;
-        let disks = disks
-            .iter()
-            .map(|disk| (disk.disk, self.failure(disk.disk.drive(), &disk.failure).is_some()));
+        let disks =
+            disks.iter().map(|it| (it.disk, self.failure(it.disk.drive(), &it.failure).is_some()));
         let mut found = compare(&catalogue, cluster.me.id, census, disks.collect());
-        found.not_serving.extend(waits.longest_ms.into_iter().map(|(volume, _)| volume));
+        found.not_serving.extend(waits.longest_ms.into_iter().map(|(stripe, _)| stripe));
         let cut_off = waits.cut_off_users.into_iter();
         found.not_serving.extend(cut_off.map(|(volume, ..)| volume.first_stripe()));
         Ok(found)
@@ -31,7 +30,7 @@ impl Diagnostics {
 
     pub async fn vitals(&self, cluster: &Cluster) -> Result<Vitals, ShardGone> {
         let unusable_files = self.unusable_files().await;
-        let status = holdfast_cluster::SummedStatus::of(cluster.shard.status_of(Vec::new()).await?);
+        let status = SummedStatus::of(cluster.shard.status_of(Vec::new()).await?);
         let catch_ups = cluster.shard.gather(Shard::catch_ups).await?;
         let busy = status.disks.iter().filter(|disk| {
             (disk.in_flight > 0 || self.disks.is_check_overdue(disk.disk)) && disk.failure.is_none()
@@ -52,9 +51,8 @@ impl Diagnostics {
             if peer.alive {
                 vitals.reachable.push(peer.node);
             } else if cluster.silent_ms(peer.node).await >= Some(SILENT_MS) {
-                vitals
-                    .unreachable
-                    .push((peer.node, peer.error.unwrap_or_else(|| "no response".to_owned())));
+                let error = peer.error.unwrap_or_else(|| "no response".to_owned());
+                vitals.unreachable.push((peer.node, error));
             }
         }
         Ok(vitals)

@@ -2,9 +2,9 @@
 
 use super::diagnosis::{Conditions, Evidence};
 use holdfast_api::types::Cause;
-use holdfast_cluster::peer::{HealthHistory, Onset, Subject, Task, TaskKind};
+use holdfast_cluster::peer::{HealthHistory, Onset, Subject, Task, TaskKind, Topic};
 use holdfast_types::DriveId;
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The survey records an event when a condition with one of these causes starts or ends.
 /// Controllers record the events for other causes.
@@ -34,7 +34,7 @@ pub(crate) fn advance(
 ) -> (Conditions, Vec<String>) {
     let (mut before, at_ms) = (evidence.history.clone(), evidence.now_ms);
     if at_ms.checked_sub(before.at_ms).is_none_or(|gap_ms| gap_ms > SURVEY_GAP_MS_MAX) {
-        follow_step(std::sync::Arc::make_mut(&mut before), at_ms);
+        follow_step(Arc::make_mut(&mut before), at_ms);
     }
     for (key, task) in &mut tasks {
         let earlier = before.tasks.get(key);
@@ -42,6 +42,13 @@ pub(crate) fn advance(
         let unchanged = earlier.filter(|it| it.mark == task.mark);
         let idle_ms = unchanged.map_or(0, |it| before.idle_ms(it) + elapsed.as_millis() as u64);
         task.progressed_ms = at_ms.saturating_sub(idle_ms);
+    }
+    // Without its node's vitals, a disk's operations have neither completed nor stalled for longer.
+    for (key, task) in &before.tasks {
+        if matches!(key, (Subject::Disk(id), TaskKind::DiskIo) if lacks_vitals(evidence, id)) {
+            let progressed_ms = at_ms.saturating_sub(before.idle_ms(task));
+            tasks.insert(key.clone(), Task { progressed_ms, ..task.clone() });
+        }
     }
     evidence.history = HealthHistory { at_ms, tasks, onsets: before.onsets.clone() }.into();
     let conditions = Conditions::of(evidence);
@@ -55,13 +62,10 @@ pub(crate) fn advance(
             && matches!(&entry.subject, Subject::Disk(id) if is_unopened(id));
         if onset.announced.is_none() && !may_be_opening {
             onset.announced = ANNOUNCED.contains(&condition.cause).then(|| {
-                let detail =
-                    condition.evidence.first().map(|it| format!(" ({}: {})", it.label, it.value));
-                events.push(format!(
-                    "{}{}",
-                    condition.summary.trim_end_matches('.'),
-                    detail.unwrap_or_default()
-                ));
+                let first = condition.evidence.first();
+                let detail = first.map(|it| format!(" ({}: {})", it.label, it.value));
+                let summary = condition.summary.trim_end_matches('.');
+                events.push(format!("{summary}{}", detail.unwrap_or_default()));
                 (entry.subject.clone(), condition.summary.clone())
             });
         }
@@ -70,16 +74,20 @@ pub(crate) fn advance(
     for (key, onset) in &before.onsets {
         let is_hidden = |id| evidence.disks.get(id).is_some_and(|disk| !evidence.is_up(disk.node));
         match onset.announced.as_ref().filter(|_| !onsets.contains_key(key)) {
-            // Keep a disk's condition while its node is down, instead of reporting it as resolved.
-            Some((Subject::Disk(id), _)) if is_hidden(id) => {
+            // Keep a disk's condition while its state is unknown, instead of reporting it as resolved.
+            Some((Subject::Disk(id), _)) if is_hidden(id) || lacks_vitals(evidence, id) => {
                 _ = onsets.insert(key.clone(), onset.clone())
             }
             Some((_, summary)) => events.push(format!("resolved: {summary}")),
             None => {}
         }
     }
-    std::sync::Arc::make_mut(&mut evidence.history).onsets = onsets;
+    Arc::make_mut(&mut evidence.history).onsets = onsets;
     (conditions, events)
+}
+
+fn lacks_vitals(evidence: &Evidence, drive: &DriveId) -> bool {
+    evidence.disks.get(drive).is_some_and(|it| evidence.is_late(it.node, Topic::Vitals))
 }
 
 /// Moves the start times to a clock that reads `now_ms`, and keeps the age of each condition.

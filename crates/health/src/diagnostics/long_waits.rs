@@ -1,6 +1,7 @@
 //! Finds the client requests that have waited for too long, whatever the cause (ADR 0107).
 
-use holdfast_cluster::{Cluster, NodeStates};
+use super::diagnosis::Evidence;
+use holdfast_cluster::{Cluster, NodeStates, name_in};
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::Catalogue;
 use holdfast_protect::backups::restore_gate;
@@ -14,7 +15,7 @@ pub(super) const LONG_WAIT: Duration = Duration::from_secs(11);
 /// knows whether it throttles a request. It throttles none for longer.
 const LONG_WAIT_UNDER_LIMITS: Duration = Duration::from_secs(30);
 
-/// For each volume, the nodes at which its clients wait, with the longest wait in milliseconds.
+/// For each stripe, the nodes at which its clients wait, with the longest wait in milliseconds.
 pub(crate) type LongWaits = BTreeMap<StripeId, Vec<(NodeId, u64)>>;
 
 /// For each volume and node that claims its engine, the restricted nodes that do not reach that node,
@@ -38,26 +39,25 @@ pub(super) async fn local(cluster: &Cluster) -> Result<Vec<(StripeId, u64)>, Sha
     Ok(all.map(|(id, waited)| (id, waited.as_millis() as u64)).collect())
 }
 
-/// Sorts the long waits at `nodes` by volume, and returns them with the nodes that have not told
-/// theirs. Releases before 0.8 never do.
-pub(crate) fn by_volume(
+/// Sorts the long waits at `nodes` by stripe, and notes the nodes that have not told theirs. Releases
+/// before 0.8 never do.
+pub(crate) fn add(
+    evidence: &mut Evidence,
     catalogue: &Catalogue,
     states: &NodeStates,
     nodes: impl IntoIterator<Item = NodeId>,
-) -> (LongWaits, CutOffUsers, Vec<NodeId>) {
-    let (mut all, mut cut_off, mut unknown) = (LongWaits::new(), CutOffUsers::new(), Vec::new());
+) {
     for node in nodes {
         let Some(waits) = states.known.get(&node).and_then(|it| it.waits.as_ref()) else {
-            unknown.push(node);
+            evidence.unknown_waits.push(node);
             continue;
         };
         for &(volume, user, silent_ms) in &waits.cut_off_users {
-            let name = catalogue.node(user).map_or_else(|| user.to_string(), |it| it.name.clone());
-            cut_off.entry((volume, node)).or_default().push((user, name, silent_ms));
+            let users = evidence.cut_off_users.entry((volume, node)).or_default();
+            users.push((user, name_in(catalogue, user), silent_ms));
         }
-        for &(volume, waited_ms) in &waits.longest_ms {
-            all.entry(volume).or_default().push((node, waited_ms));
+        for &(stripe, waited_ms) in &waits.longest_ms {
+            evidence.long_waits.entry(stripe).or_default().push((node, waited_ms));
         }
     }
-    (all, cut_off, unknown)
 }

@@ -119,12 +119,10 @@ fn busiest_shard(first: &Reading, last: &Reading) -> usize {
 async fn observe(cluster: &Cluster, volumes: &[VolumeId]) -> Result<Vec<Observation>, ShardGone> {
     let (start, mut observed) = (Instant::now(), Vec::new());
     loop {
-        let blocked = |shard: &Shard, volumes: &[StripeId]| {
-            let blocked = volumes.iter().flat_map(|stripe| {
-                shard
-                    .disks_blocking_writes(*stripe)
-                    .into_iter()
-                    .map(|disk| (stripe.volume(), disk.drive()))
+        let blocked = |shard: &Shard, stripes: &[StripeId]| {
+            let blocked = stripes.iter().flat_map(|stripe| {
+                let disks = shard.disks_blocking_writes(*stripe).into_iter();
+                disks.map(|disk| (stripe.volume(), disk.drive()))
             });
             blocked.collect()
         };

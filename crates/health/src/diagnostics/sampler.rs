@@ -54,9 +54,8 @@ impl Reading {
         // A shard's delay excludes the wait for slower shards.
         let back = at.elapsed();
         let shards = shards.into_iter().map(|(usage, at)| (usage, at - asked + back)).collect();
-        let status =
-            shard_exports::with_connections(&cluster.shard, ShardStatus::from_iter(statuses))
-                .await?;
+        let status = ShardStatus::from_iter(statuses);
+        let status = shard_exports::with_connections(&cluster.shard, status).await?;
         let holders =
             status.disks.iter().filter(|disk| !disk.replicas.is_empty()).map(|disk| disk.shard);
         let involved = holders.chain(status.volumes.iter().map(|volume| volume.shard)).collect();
@@ -123,8 +122,8 @@ impl Diagnostics {
                 trend: self.usage.trend(disk.disk),
             }
         };
-        let volume = |VolumeLoad { stripe: volume, shard, io, in_flight }| VolumeSample {
-            stripe: volume,
+        let volume = |VolumeLoad { stripe, shard, io, in_flight }| VolumeSample {
+            stripe,
             shard: shard as u16,
             io: IoSample::from(io),
             in_flight: in_flight as u64,
@@ -134,16 +133,13 @@ impl Diagnostics {
             engines: usage.engines as u64,
             disks: usage.disks as u64,
         };
+        let rebuilds = catch_ups.iter().filter(|it| it.progress.expected_bytes > 0);
         let sample = LoadSample {
             interval_us: micros(end.at - start.at),
             shards: end.shards.iter().enumerate().map(shard).collect(),
             volumes: volumes.into_iter().map(volume).collect(),
             disks: end.status.disks.iter().map(disk).collect(),
-            rebuilds: catch_ups
-                .iter()
-                .filter(|it| it.progress.expected_bytes > 0)
-                .map(rebuild)
-                .collect(),
+            rebuilds: rebuilds.map(rebuild).collect(),
         };
         *last = Some((end, sample.clone()));
         Ok(sample)

@@ -1,10 +1,16 @@
 //! The series about the whole cluster: what `holdfast status` shows of nodes and volumes.
 
-use super::text::{MetricKind, MetricsPage};
-use crate::diagnostics::diagnosis::Conditions;
+use super::{Gauge, MetricsPage};
+use crate::{
+    diagnostics::diagnosis::Conditions,
+    view::{ClusterView, has_health},
+};
 use holdfast_api::types::{Cause, HealthState, NodeStatus};
-use holdfast_types::VolumeId;
-use std::{collections::BTreeMap, time::Instant};
+use holdfast_local::space::SpaceReport;
+use holdfast_meta::Catalogue;
+use holdfast_types::ReplicaId;
+use holdfast_volumes::trash::api::used_bytes;
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 /// The values of `holdfast_volume_health` are indexes into this list.
 const HEALTH: [HealthState; 4] =
@@ -14,56 +20,56 @@ const HEALTH: [HealthState; 4] =
 pub(crate) struct Survey {
     taken: Instant,
     nodes: Vec<NodeStatus>,
-    volumes: Vec<SurveyedVolume>,
-    /// The used bytes of each volume in the trash.
-    trash: Vec<u64>,
+    catalogue: Arc<Catalogue>,
+    /// The space of each replica whose node has responded.
+    used: BTreeMap<ReplicaId, u64>,
     conditions: Conditions,
-}
-
-pub(crate) struct SurveyedVolume {
-    pub(crate) id: VolumeId,
-    pub(crate) name: String,
-    pub(crate) size_bytes: u64,
-    /// The space of the volume's largest replica; absent if no replica's node responded.
-    pub(crate) used_bytes: Option<u64>,
 }
 
 impl Survey {
     pub(crate) fn new(
-        nodes: Vec<NodeStatus>,
-        volumes: Vec<SurveyedVolume>,
-        trash: Vec<u64>,
+        view: &ClusterView,
+        spaces: Vec<SpaceReport>,
         conditions: Conditions,
     ) -> Self {
-        Self { taken: Instant::now(), nodes, volumes, trash, conditions }
+        let used = spaces.into_iter().flat_map(|space| space.replicas).collect();
+        let (nodes, catalogue) = (view.active_nodes(), view.catalogue.clone());
+        Self { taken: Instant::now(), nodes, catalogue, used, conditions }
     }
 
     pub(super) fn write(&self, page: &mut MetricsPage) {
         self.count_conditions(page);
-        self.each_volume(page);
+        let all = || self.catalogue.volumes().filter(|it| has_health(it));
+        let mut volumes = page.table(all(), |it| [("volume", it.shown_name())]);
+        let help = "Health of a volume: 0 healthy, 1 rebuilding, 2 degraded, 3 in danger.";
+        volumes.sparse("holdfast_volume_health", Gauge, help, |volume| {
+            HEALTH.iter().position(|it| *it == self.conditions.state(volume.id))
+        });
+        let help = "Disk space of a volume's largest replica, including snapshots.";
+        volumes.sparse("holdfast_volume_used_bytes", Gauge, help, |it| used_bytes(it, &self.used));
+        let help = "1 if a volume is attached but is not being served; absent otherwise.";
+        volumes.sparse("holdfast_volume_unavailable", Gauge, help, |volume| {
+            let mut causes = self.conditions.of_volume(volume.id).map(|it| it.cause);
+            causes.any(|it| matches!(it, Cause::NotServing | Cause::KeyUnavailable)).then_some(1)
+        });
         self.each_node(page);
-        let help = "Volumes in the cluster, by health.";
-        let mut family = page.family("holdfast_cluster_volumes", MetricKind::Gauge, help);
+        let mut family =
+            page.gauge("holdfast_cluster_volumes", "Volumes in the cluster, by health.");
         for health in HEALTH {
-            let count = self
-                .volumes
-                .iter()
-                .filter(|volume| self.conditions.state(volume.id) == health)
-                .count();
+            let count = all().filter(|it| self.conditions.state(it.id) == health).count();
             family.add(&[("health", health.as_str())], count);
         }
         let help = "Total size of the cluster's volumes, without replication.";
-        page.family("holdfast_cluster_provisioned_bytes", MetricKind::Gauge, help)
-            .add(&[], self.volumes.iter().map(|it| u128::from(it.size_bytes)).sum::<u128>());
+        let provisioned: u128 = all().map(|it| u128::from(it.size_bytes)).sum();
+        page.gauge("holdfast_cluster_provisioned_bytes", help).add(&[], provisioned);
         let help = "Deleted volumes that can be undeleted.";
-        page.family("holdfast_cluster_trash_volumes", MetricKind::Gauge, help)
-            .add(&[], self.trash.len());
+        page.gauge("holdfast_cluster_trash_volumes", help).add(&[], self.catalogue.trash().count());
         let help = "Data of the volumes in the trash, with snapshots and without replication.";
-        page.family("holdfast_cluster_trash_bytes", MetricKind::Gauge, help)
-            .add(&[], self.trash.iter().sum::<u64>());
+        let trash: u64 = self.catalogue.trash().filter_map(|it| used_bytes(it, &self.used)).sum();
+        page.gauge("holdfast_cluster_trash_bytes", help).add(&[], trash);
         let help = "Age of the series about the whole cluster.";
-        page.family("holdfast_cluster_survey_age_seconds", MetricKind::Gauge, help)
-            .add(&[], self.taken.elapsed().as_secs());
+        let age_s = self.taken.elapsed().as_secs();
+        page.gauge("holdfast_cluster_survey_age_seconds", help).add(&[], age_s);
     }
 
     fn count_conditions(&self, page: &mut MetricsPage) {
@@ -71,65 +77,25 @@ impl Survey {
         for it in self.conditions.iter() {
             *counts.entry((it.cause, it.severity, it.subject.kind)).or_default() += 1;
         }
+        let mut counts = page.table(counts, |((cause, severity, kind), _)| {
+            [
+                ("cause", cause.to_string()),
+                ("severity", severity.to_string()),
+                ("kind", kind.to_string()),
+            ]
+        });
         let help =
             "Current conditions, by cause, severity and kind of subject; absent if there are none.";
-        let mut family = page.family("holdfast_conditions", MetricKind::Gauge, help);
-        for ((cause, severity, kind), count) in counts {
-            let (cause, severity, kind) =
-                (cause.to_string(), severity.to_string(), kind.to_string());
-            family.add(&[("cause", &cause), ("severity", &severity), ("kind", &kind)], count);
-        }
-    }
-
-    fn each_volume(&self, page: &mut MetricsPage) {
-        type Value<'a> = &'a dyn Fn(&SurveyedVolume) -> Option<u64>;
-        let each: [(&str, &str, Value<'_>); 3] = [
-            (
-                "holdfast_volume_health",
-                "Health of a volume: 0 healthy, 1 rebuilding, 2 degraded, 3 in danger.",
-                &|volume| {
-                    HEALTH
-                        .iter()
-                        .position(|it| *it == self.conditions.state(volume.id))
-                        .map(|at| at as u64)
-                },
-            ),
-            (
-                "holdfast_volume_used_bytes",
-                "Disk space of a volume's largest replica, including snapshots.",
-                &|volume| volume.used_bytes,
-            ),
-            (
-                "holdfast_volume_unavailable",
-                "1 if a volume is attached but is not being served; absent otherwise.",
-                &|volume| {
-                    let mut causes = self.conditions.of_volume(volume.id).map(|it| it.cause);
-                    causes
-                        .any(|it| matches!(it, Cause::NotServing | Cause::KeyUnavailable))
-                        .then_some(1)
-                },
-            ),
-        ];
-        for (metric, help, value) in each {
-            let mut family = page.family(metric, MetricKind::Gauge, help);
-            for volume in &self.volumes {
-                value(volume)
-                    .into_iter()
-                    .for_each(|it| family.add(&[("volume", &volume.name)], it));
-            }
-        }
+        counts.gauge("holdfast_conditions", help, |(_, count)| *count);
     }
 
     fn each_node(&self, page: &mut MetricsPage) {
+        let mut nodes = page.table(&self.nodes, |it| [("peer", it.name.clone())]);
         let help = "1 if a node of the cluster responds to this node, else 0.";
-        let mut family = page.family("holdfast_node_online", MetricKind::Gauge, help);
-        for node in &self.nodes {
-            family.add(&[("peer", &node.name)], u8::from(node.online));
-        }
+        nodes.gauge("holdfast_node_online", help, |it| u8::from(it.online));
         let help = "1 if a node cannot take part in the metadata group, or could not after a restart, else 0.";
-        let mut family = page.family("holdfast_node_metadata_fault", MetricKind::Gauge, help);
-        for node in &self.nodes {
-            family.add(&[("peer", &node.name)], u8::from(node.metadata_fault.is_some()));
-        }
+        nodes.gauge("holdfast_node_metadata_fault", help, |it| {
+            u8::from(it.metadata_fault.is_some())
+        });
     }
 }

@@ -1,33 +1,23 @@
 //! The expiry of tokens and client certificates.
 
-use super::{
-    MetricSources,
-    text::{MetricKind, MetricsPage},
-};
+use super::{MetricSources, MetricsPage};
 use holdfast_cluster::security::expiry;
 use holdfast_trust::{Grant, Right};
 
 impl MetricSources {
     pub(super) fn credentials(&self, page: &mut MetricsPage) {
+        let mut grants = page.table(self.catalogue.grants().iter(), |(name, it)| labels(name, it));
         let help = "Unix time at which a token or a client certificate expires; +Inf for never.";
-        let mut family =
-            page.family("holdfast_credential_expiry_timestamp_seconds", MetricKind::Gauge, help);
-        for (name, grant) in self.catalogue.grants().iter() {
-            match grant.until_s {
-                u64::MAX => family.add(&labels(name, grant), "+Inf"),
-                until_s => family.add(&labels(name, grant), until_s),
-            }
-        }
+        grants.gauge("holdfast_credential_expiry_timestamp_seconds", help, |(_, it)| {
+            if it.until_s == u64::MAX { "+Inf".to_owned() } else { it.until_s.to_string() }
+        });
         let help =
             "How long before its expiry a token or a client certificate is due for replacement.";
-        let mut family = page.family("holdfast_credential_notice_seconds", MetricKind::Gauge, help);
-        for (name, grant) in self.catalogue.grants().iter() {
-            family.add(&labels(name, grant), expiry::notice_s(grant));
-        }
+        grants.gauge("holdfast_credential_notice_seconds", help, |(_, it)| expiry::notice_s(it));
     }
 }
 
-fn labels<'a>(name: &'a str, grant: &Grant) -> [(&'static str, &'a str); 2] {
+fn labels(name: &str, grant: &Grant) -> [(&'static str, String); 2] {
     let kind = match grant.right {
         Right::Open { .. } => "client",
         Right::Join => "join-token",
@@ -35,5 +25,5 @@ fn labels<'a>(name: &'a str, grant: &Grant) -> [(&'static str, &'a str); 2] {
             "token"
         }
     };
-    [("kind", kind), ("name", name)]
+    [("kind", kind.to_owned()), ("name", name.to_owned())]
 }

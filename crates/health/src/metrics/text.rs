@@ -30,7 +30,25 @@ pub(super) struct MetricFamily<'a> {
     name: &'a str,
 }
 
+/// Writes families that each have one series for every row, such as a disk or a volume.
+pub(super) struct MetricTable<'a, T, const LABELS: usize> {
+    page: &'a mut MetricsPage,
+    rows: Vec<([(&'static str, String); LABELS], T)>,
+}
+
 impl MetricsPage {
+    pub(super) fn gauge<'a>(&'a mut self, name: &'a str, help: &str) -> MetricFamily<'a> {
+        self.family(name, MetricKind::Gauge, help)
+    }
+
+    pub(super) fn table<T, const LABELS: usize>(
+        &mut self,
+        rows: impl IntoIterator<Item = T>,
+        labels: impl Fn(&T) -> [(&'static str, String); LABELS],
+    ) -> MetricTable<'_, T, LABELS> {
+        MetricTable { page: self, rows: rows.into_iter().map(|it| (labels(&it), it)).collect() }
+    }
+
     /// Starts a metric family. All its series must be written before the next family.
     pub(super) fn family<'a>(
         &'a mut self,
@@ -46,6 +64,32 @@ impl MetricsPage {
         // Writing to a String cannot fail, here and below.
         let _ = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
         MetricFamily { out: &mut self.0, name }
+    }
+}
+
+impl<T, const LABELS: usize> MetricTable<'_, T, LABELS> {
+    pub(super) fn gauge<V: Display>(&mut self, name: &str, help: &str, value: impl Fn(&T) -> V) {
+        self.sparse(name, MetricKind::Gauge, help, |row| Some(value(row)));
+    }
+
+    pub(super) fn counter<V: Display>(&mut self, name: &str, help: &str, value: impl Fn(&T) -> V) {
+        self.sparse(name, MetricKind::Counter, help, |row| Some(value(row)));
+    }
+
+    /// Writes a family in which a row without a value has no series.
+    pub(super) fn sparse<V: Display>(
+        &mut self,
+        name: &str,
+        kind: MetricKind,
+        help: &str,
+        value: impl Fn(&T) -> Option<V>,
+    ) {
+        let mut family = self.page.family(name, kind, help);
+        for (labels, row) in &self.rows {
+            if let Some(value) = value(row) {
+                family.add(&labels.each_ref().map(|(label, text)| (*label, text.as_str())), value);
+            }
+        }
     }
 }
 
@@ -118,6 +162,17 @@ mod tests {
         family.add(&[("path", "/a\\b\"} 7\n# c"), ("id", "ä")], 0.5);
         let expected = "# HELP x_bytes What it is.\n# TYPE x_bytes gauge\nx_bytes 1\n\
                         x_bytes{path=\"/a\\\\b\\\"} 7\\n# c\",id=\"ä\"} 0.5\n";
+        assert_eq!(page.0, expected);
+    }
+
+    #[test]
+    fn a_table_has_a_series_for_each_row_with_a_value() {
+        let mut page = MetricsPage::default();
+        let mut table = page.table([1, 2], |it| [("row", it.to_string())]);
+        table.counter("a_total", "A.", |it| it * 10);
+        table.sparse("b", MetricKind::Gauge, "B.", |it| (*it > 1).then_some(0.5));
+        let expected = "# HELP a_total A.\n# TYPE a_total counter\na_total{row=\"1\"} 10\n\
+                        a_total{row=\"2\"} 20\n# HELP b B.\n# TYPE b gauge\nb{row=\"2\"} 0.5\n";
         assert_eq!(page.0, expected);
     }
 

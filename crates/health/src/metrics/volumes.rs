@@ -1,11 +1,9 @@
 //! The engines and rebuilds on this node.
 
-use super::{
-    MetricSources,
-    text::{MetricKind, MetricsPage},
-};
+use super::{Counter, Gauge, Histogram, MetricSources, MetricsPage};
+use holdfast_cluster::name_in;
 use holdfast_engine::runtime::{Latencies, MemberState, MemberStatus, StateName, VolumeStatus};
-use holdfast_types::VolumeId;
+use holdfast_types::{BLOCK_BYTES, VolumeId};
 use std::cmp::Reverse;
 
 /// Whether the engine can complete both reads and writes.
@@ -15,186 +13,121 @@ pub(super) fn is_serving(volume: &VolumeStatus<VolumeId>) -> bool {
 
 impl MetricSources {
     /// Engines that were not asked to stop.
-    fn engines(&self) -> impl Iterator<Item = (String, &VolumeStatus<VolumeId>)> {
-        let engines = self.shard.volumes.iter().filter(|volume| volume.stopped.is_none());
-        engines.map(|volume| (self.volume(volume.volume), volume))
+    fn engines(&self) -> impl Iterator<Item = &VolumeStatus<VolumeId>> {
+        self.shard.volumes.iter().filter(|engine| engine.stopped.is_none())
     }
 
     /// Engines whose I/O and replica series are on the page.
     fn detailed_engines(&self) -> impl Iterator<Item = (String, &VolumeStatus<VolumeId>)> {
-        self.engines().filter(|(_, volume)| !self.idle.contains(&volume.volume))
+        let engines = self.engines().filter(|it| !self.idle.contains(&it.volume));
+        engines.map(|it| (self.volume(it.volume), it))
     }
 
     pub(super) fn volume_io(&self, page: &mut MetricsPage) {
-        let mut took = page.family(
-            "holdfast_volume_request_duration_seconds",
-            MetricKind::Histogram,
-            "Latency of client requests to a volume, by operation, since its engine started on this node.",
-        );
-        for (name, volume) in self.detailed_engines() {
-            let Latencies { reads, writes, flushes } = &volume.latencies;
+        let help = "Latency of client requests to a volume, by operation, since its engine started on this node.";
+        let mut took = page.family("holdfast_volume_request_duration_seconds", Histogram, help);
+        for (name, engine) in self.detailed_engines() {
+            let Latencies { reads, writes, flushes } = &engine.latencies;
             for (operation, histogram) in [("read", reads), ("write", writes), ("flush", flushes)] {
                 took.histogram(&[("volume", &name), ("operation", operation)], histogram);
             }
         }
-        let mut bytes = page.family(
-            "holdfast_volume_bytes_total",
-            MetricKind::Counter,
-            "Bytes that clients of a volume have read and written.",
-        );
-        for (name, volume) in self.detailed_engines() {
-            let counters = volume.counters;
-            bytes.add(&[("volume", &name), ("operation", "read")], counters.read_bytes);
-            bytes.add(&[("volume", &name), ("operation", "write")], counters.write_bytes);
+        let counters = || self.detailed_engines().map(|(name, it)| (name, it.counters));
+        let help = "Bytes that clients of a volume have read and written.";
+        let mut bytes = page.family("holdfast_volume_bytes_total", Counter, help);
+        for (name, it) in counters() {
+            bytes.add(&[("volume", &name), ("operation", "read")], it.read_bytes);
+            bytes.add(&[("volume", &name), ("operation", "write")], it.write_bytes);
         }
-        let mut operations = page.family(
-            "holdfast_volume_operations_total",
-            MetricKind::Counter,
-            "Successful requests to a volume; discard includes write-zeroes.",
-        );
-        for (name, volume) in self.detailed_engines() {
-            let counters = volume.counters;
-            for (operation, count) in [
-                ("read", counters.reads),
-                ("write", counters.writes),
-                ("flush", counters.flushes),
-                ("discard", counters.discards),
-            ] {
-                operations.add(&[("volume", &name), ("operation", operation)], count);
-            }
+        let help = "Successful requests to a volume; discard includes write-zeroes.";
+        let mut operations = page.family("holdfast_volume_operations_total", Counter, help);
+        for (name, it) in counters() {
+            operations.add(&[("volume", &name), ("operation", "read")], it.reads);
+            operations.add(&[("volume", &name), ("operation", "write")], it.writes);
+            operations.add(&[("volume", &name), ("operation", "flush")], it.flushes);
+            operations.add(&[("volume", &name), ("operation", "discard")], it.discards);
         }
-        let mut throttled = page.family(
-            "holdfast_volume_throttled_seconds_total",
-            MetricKind::Counter,
-            "Time for which requests to a volume have waited for its limits or its share of a disk.",
-        );
-        for (name, volume) in self.detailed_engines() {
-            let counters = volume.counters;
-            for (cause, ns) in [("limit", counters.limited_ns), ("share", counters.yielded_ns)] {
-                throttled.add(&[("volume", &name), ("cause", cause)], ns as f64 / 1e9);
-            }
-        }
-        type Value<'a> = &'a dyn Fn(&VolumeStatus<VolumeId>) -> u64;
-        let each: [(&str, MetricKind, &str, Value<'_>); 3] = [
-            (
-                "holdfast_volume_errors_total",
-                MetricKind::Counter,
-                "Failed requests to a volume.",
-                &|volume| volume.counters.errors,
-            ),
-            (
-                "holdfast_volume_forged_blocks_total",
-                MetricKind::Counter,
-                "Copies of encrypted blocks that were replaced or replayed.",
-                &|volume| volume.counters.forged_blocks,
-            ),
-            (
-                "holdfast_volume_requests_in_flight",
-                MetricKind::Gauge,
-                "In-flight requests to a volume.",
-                &|volume| volume.in_flight as u64,
-            ),
-        ];
-        for (metric, kind, help, value) in each {
-            let mut family = page.family(metric, kind, help);
-            for (name, volume) in self.engines() {
-                // A count of errors stays visible, however long ago they happened.
-                if value(volume) > 0 || !self.idle.contains(&volume.volume) {
-                    family.add(&[("volume", &name)], value(volume));
-                }
-            }
+        let help = "Time for which requests to a volume have waited for its limits or its share of a disk.";
+        let mut throttled = page.family("holdfast_volume_throttled_seconds_total", Counter, help);
+        for (name, it) in counters() {
+            throttled.add(&[("volume", &name), ("cause", "limit")], it.limited_ns as f64 / 1e9);
+            throttled.add(&[("volume", &name), ("cause", "share")], it.yielded_ns as f64 / 1e9);
         }
     }
 
-    /// The series that every engine has, even an idle one.
+    /// The series that an idle engine has too, at least while they are not zero.
     pub(super) fn volume_states(&self, page: &mut MetricsPage) {
-        type Value<'a> = &'a dyn Fn(&VolumeStatus<VolumeId>) -> u64;
-        let each: [(&str, &str, Value<'_>); 3] = [
-            ("holdfast_volume_sessions", "Connections to the engine of a volume.", &|volume| {
-                volume.sessions as u64
-            }),
-            ("holdfast_volume_size_bytes", "Size of a volume.", &|volume| {
-                volume.blocks * holdfast_types::BLOCK_BYTES as u64
-            }),
-            (
-                "holdfast_volume_serving",
-                "1 if a volume is serving reads and writes, 0 if I/O is stalled.",
-                &|volume| u64::from(is_serving(volume)),
-            ),
-        ];
-        for (metric, help, value) in each {
-            let mut family = page.family(metric, MetricKind::Gauge, help);
-            self.engines()
-                .for_each(|(name, volume)| family.add(&[("volume", &name)], value(volume)));
-        }
+        let mut engines = page.table(self.engines(), |it| [("volume", self.volume(it.volume))]);
+        // A count of errors stays visible, however long ago they happened.
+        let shown = |id, count: u64| (count > 0 || !self.idle.contains(&id)).then_some(count);
+        let help = "Failed requests to a volume.";
+        engines.sparse("holdfast_volume_errors_total", Counter, help, |it| {
+            shown(it.volume, it.counters.errors)
+        });
+        let help = "Copies of encrypted blocks that were replaced or replayed.";
+        engines.sparse("holdfast_volume_forged_blocks_total", Counter, help, |it| {
+            shown(it.volume, it.counters.forged_blocks)
+        });
+        let help = "In-flight requests to a volume.";
+        engines.sparse("holdfast_volume_requests_in_flight", Gauge, help, |it| {
+            shown(it.volume, it.in_flight as u64)
+        });
+        let help = "Connections to the engine of a volume.";
+        engines.gauge("holdfast_volume_sessions", help, |it| it.sessions);
+        let help = "Size of a volume.";
+        engines.gauge("holdfast_volume_size_bytes", help, |it| it.blocks * BLOCK_BYTES as u64);
+        let help = "1 if a volume is serving reads and writes, 0 if I/O is stalled.";
+        engines.gauge("holdfast_volume_serving", help, |it| u8::from(is_serving(it)));
         let help =
             "Idle volumes on this node whose I/O and replica series are only in /metrics/full.";
-        page.family("holdfast_idle_volumes_omitted", MetricKind::Gauge, help)
-            .add(&[], self.idle.len());
+        page.gauge("holdfast_idle_volumes_omitted", help).add(&[], self.idle.len());
     }
 
     pub(super) fn replicas(&self, page: &mut MetricsPage) {
-        type Value<'a> = &'a dyn Fn(&MemberStatus) -> Option<u64>;
-        let each: [(&str, &str, Value<'_>); 3] = [
-            (
-                "holdfast_replica_streaming",
-                "1 if the replica on that node is receiving the live write stream, else 0.",
-                &|copy| Some(u64::from(copy.state == MemberState::Streaming)),
-            ),
-            (
-                "holdfast_replica_lag_records",
-                "Writes that the replica on that node has not acknowledged; absent while it \
-                 receives no writes.",
-                &|copy| copy.lag,
-            ),
-            (
-                "holdfast_replica_queue_bytes",
-                "Bytes queued for the replica on that node.",
-                &|copy| Some(copy.queued_bytes as u64),
-            ),
-        ];
-        for (metric, help, value) in each {
-            let mut family = page.family(metric, MetricKind::Gauge, help);
-            for (volume, engine) in self.detailed_engines() {
-                // One series per node: while a replica moves between disks, that of the voter. Among
-                // stripes, it is that of the one that is furthest behind, with the queues of all.
-                let mut members = engine.members.clone();
-                members.sort_by_key(|copy| {
-                    let is_good =
-                        engine.volume.is_striped() && copy.state == MemberState::Streaming;
-                    (copy.node, is_good, !copy.voter, Reverse(copy.lag))
-                });
-                members.dedup_by(|other, kept| {
-                    let is_same_node = other.node == kept.node;
-                    kept.queued_bytes += if is_same_node { other.queued_bytes } else { 0 };
-                    is_same_node
-                });
-                for copy in &members {
-                    let labels = [("volume", &*volume), ("replica_node", &*self.node(copy.node))];
-                    value(copy).into_iter().for_each(|value| family.add(&labels, value));
-                }
-            }
-        }
+        let rows = self.detailed_engines().flat_map(|(name, engine)| {
+            one_per_node(engine).into_iter().map(move |it| (name.clone(), it))
+        });
+        let mut replicas = page.table(rows, |(name, it)| {
+            [("volume", name.clone()), ("replica_node", name_in(&self.catalogue, it.node))]
+        });
+        let help = "1 if the replica on that node is receiving the live write stream, else 0.";
+        replicas.gauge("holdfast_replica_streaming", help, |(_, it)| {
+            u8::from(it.state == MemberState::Streaming)
+        });
+        let help = "Writes that the replica on that node has not acknowledged; absent while it \
+                    receives no writes.";
+        replicas.sparse("holdfast_replica_lag_records", Gauge, help, |(_, it)| it.lag);
+        let help = "Bytes queued for the replica on that node.";
+        replicas.gauge("holdfast_replica_queue_bytes", help, |(_, it)| it.queued_bytes);
     }
 
     pub(super) fn rebuilds(&self, page: &mut MetricsPage) {
-        let filled = |passed: u64, of: u64| if of == 0 { 1.0 } else { passed as f64 / of as f64 };
-        let mut family = page.family(
-            "holdfast_rebuild_done_ratio",
-            MetricKind::Gauge,
-            "Rebuild progress of the replica on this node, from 0 to 1.",
-        );
-        for fill in &self.shard.catch_ups {
-            let done = filled(fill.progress.bytes, fill.progress.expected_bytes);
-            family.add(&[("volume", &self.volume(fill.volume))], done);
-        }
-        let mut family = page.family(
-            "holdfast_rebuild_copied_bytes",
-            MetricKind::Gauge,
-            "Bytes copied to the replica that is being rebuilt on this node.",
-        );
-        for fill in &self.shard.catch_ups {
-            family.add(&[("volume", &self.volume(fill.volume))], fill.progress.bytes);
-        }
+        let mut rebuilds =
+            page.table(&self.shard.catch_ups, |it| [("volume", self.volume(it.volume))]);
+        let help = "Rebuild progress of the replica on this node, from 0 to 1.";
+        rebuilds.gauge("holdfast_rebuild_done_ratio", help, |it| {
+            match it.progress.expected_bytes {
+                0 => 1.0,
+                expected => it.progress.bytes as f64 / expected as f64,
+            }
+        });
+        let help = "Bytes copied to the replica that is being rebuilt on this node.";
+        rebuilds.gauge("holdfast_rebuild_copied_bytes", help, |it| it.progress.bytes);
     }
+}
+
+/// Picks one replica per node: while a replica moves between disks, the voter. Among stripes, it is
+/// the one that is furthest behind, with the queues of all.
+fn one_per_node(engine: &VolumeStatus<VolumeId>) -> Vec<MemberStatus> {
+    let mut members = engine.members.clone();
+    members.sort_by_key(|copy| {
+        let is_good = engine.volume.is_striped() && copy.state == MemberState::Streaming;
+        (copy.node, is_good, !copy.voter, Reverse(copy.lag))
+    });
+    members.dedup_by(|other, kept| {
+        let is_same_node = other.node == kept.node;
+        kept.queued_bytes += if is_same_node { other.queued_bytes } else { 0 };
+        is_same_node
+    });
+    members
 }

@@ -11,11 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The reserved bytes that each drive lacks.
 pub(super) async fn shortfalls(cluster: &Cluster) -> BTreeMap<DriveId, u64> {
     let (catalogue, mut found) = (cluster.catalogue(), BTreeMap::new());
-    let nodes: BTreeSet<_> = catalogue
-        .drives()
-        .filter(|it| catalogue.reserved_bytes(it.id) > 0)
-        .map(|it| it.node)
-        .collect();
+    let reserving = catalogue.drives().filter(|it| catalogue.reserved_bytes(it.id) > 0);
+    let nodes: BTreeSet<_> = reserving.map(|it| it.node).collect();
     if nodes.is_empty() {
         return found;
     }

@@ -3,7 +3,6 @@
 //! A queued task uses the mark of its whole queue, so it stalls only when the queue does.
 
 use crate::{
-    context::HealthContext,
     diagnostics::{
         diagnosis::{Evidence, ReplicaEvidence, StripeEvidence},
         history::Tasks,
@@ -11,19 +10,19 @@ use crate::{
     view::{ClusterView, has_health},
 };
 use holdfast_api::types::{ReplicaState, TransferKind};
-use holdfast_cluster::security::key_rotation;
 use holdfast_cluster::{
-    name_of,
+    Cluster, name_of,
     peer::{Subject, Task, TaskKind, Vitals},
+    security::key_rotation,
 };
 use holdfast_local::clock::format_time;
 use holdfast_meta::{
     Catalogue, FeatureLevel, LifecyclePhase, PlacementRules, SnapshotStage, Volume, placement,
 };
 use holdfast_protect::schedules;
-use holdfast_types::NodeId;
+use holdfast_types::{DriveId, NodeId, size};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash, Hasher},
 };
 
@@ -31,34 +30,35 @@ use std::{
 const CHECK_OVERDUE_MS: u64 = 2 * 86_400_000;
 
 struct Finder<'a> {
-    context: &'a HealthContext,
+    cluster: &'a Cluster,
     catalogue: &'a Catalogue,
     evidence: &'a Evidence,
     tasks: Tasks,
 }
 
-pub(super) async fn unfinished(context: &HealthContext, view: &ClusterView) -> Tasks {
-    let blockers = context.cluster.meta.level_blockers().await;
-    let shortfalls = super::provisioning::shortfalls(&context.cluster).await;
+/// The `blockers` hold up the next feature level, and `shortfalls` are missing reserved bytes.
+pub(super) fn unfinished(
+    cluster: &Cluster,
+    view: &ClusterView,
+    blockers: &[impl ToString],
+    shortfalls: BTreeMap<DriveId, u64>,
+) -> Tasks {
     let (catalogue, evidence) = (&*view.catalogue, &view.evidence);
-    let mut finder = Finder { context, catalogue, evidence, tasks: Tasks::new() };
+    let mut finder = Finder { cluster, catalogue, evidence, tasks: Tasks::new() };
     let blockers: Vec<_> = blockers.iter().map(ToString::to_string).collect();
-    let keyless = key_rotation::waits_for(&context.cluster)
-        .into_iter()
-        .map(|node| format!("it waits for {node}"));
-    for (kind, causes) in [(TaskKind::Upgrade, blockers), (TaskKind::KeyChange, keyless.collect())]
-    {
+    let keyless = key_rotation::waits_for(cluster).into_iter();
+    let keyless = keyless.map(|node| format!("it waits for {node}")).collect();
+    for (kind, causes) in [(TaskKind::Upgrade, blockers), (TaskKind::KeyChange, keyless)] {
         if !causes.is_empty() {
             finder.add(Subject::Cluster, kind, causes.join(", "), &causes);
         }
     }
-    for (kind, failing) in context.cluster.failures.all() {
+    for (kind, failing) in cluster.failures.all() {
         failing.into_iter().for_each(|(subject, error)| finder.add(subject, kind, error, ()));
     }
-    for (disk, completed) in
-        evidence.nodes.values().flat_map(|it| &it.vitals).flat_map(|it| &it.busy_disks)
-    {
-        finder.add(Subject::Disk(*disk), TaskKind::DiskIo, "operations are in flight", completed);
+    let vitals = evidence.nodes.values().flat_map(|it| &it.vitals);
+    for (drive, completed) in vitals.flat_map(|it| &it.busy_disks) {
+        finder.add(Subject::Disk(*drive), TaskKind::DiskIo, "operations are in flight", completed);
     }
     finder.copies();
     finder.transfers();
@@ -66,7 +66,7 @@ pub(super) async fn unfinished(context: &HealthContext, view: &ClusterView) -> T
     catalogue.volumes().filter(|it| !it.is_internal()).for_each(|volume| finder.steps(volume));
     finder.future_times();
     for (drive, bytes) in shortfalls {
-        let state = format!("it lacks {}", holdfast_types::size::show(bytes));
+        let state = format!("it lacks {}", size::show(bytes));
         finder.add(Subject::Disk(drive), TaskKind::Reservation, state, ());
     }
     for (volume, kind, state) in super::provisioning::unmet(catalogue) {
@@ -98,12 +98,9 @@ impl Finder<'_> {
     }
 
     fn waits_for(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
-        let mut seen = std::collections::BTreeSet::new();
-        let names: Vec<_> = nodes
-            .into_iter()
-            .filter(|node| seen.insert(*node))
-            .map(|node| name_of(&self.context.cluster, node))
-            .collect();
+        let mut seen = BTreeSet::new();
+        let distinct = nodes.into_iter().filter(|node| seen.insert(*node));
+        let names: Vec<_> = distinct.map(|node| name_of(self.cluster, node)).collect();
         format!("it waits for {}", names.join(", "))
     }
 
@@ -129,9 +126,7 @@ impl Finder<'_> {
             let obstacle = obstacle.map(|it| it.to_string());
             let moves = !stripe.replica_moves.is_empty()
                 || stripe.set.members.len() > stripe.volume.settings.replicas.into();
-            if let Some(state) =
-                obstacle.or_else(|| moves.then(|| "a replica has to leave".to_owned()))
-            {
+            if let Some(state) = obstacle.or(moves.then(|| "a replica has to leave".to_owned())) {
                 self.add(Subject::Volume(stripe.volume.id), TaskKind::Placement, state, queue);
             }
         }
@@ -161,12 +156,8 @@ impl Finder<'_> {
     /// Adds the transfers, except those with an error, which already have a condition.
     fn transfers(&mut self) {
         let evidence = self.evidence;
-        let all = || {
-            evidence
-                .backups
-                .iter()
-                .flat_map(|volume| volume.transfers.iter().map(|it| (volume.id, it)))
-        };
+        let volumes = || evidence.backups.iter();
+        let all = || volumes().flat_map(|volume| volume.transfers.iter().map(|it| (volume.id, it)));
         let mut queues = BTreeMap::<_, u64>::new();
         for (_, it) in all().filter(|(_, it)| it.kind != TransferKind::Protection) {
             let queue = queues.entry((&it.node, it.kind == TransferKind::Backup)).or_default();
@@ -186,12 +177,8 @@ impl Finder<'_> {
             };
             let state =
                 node.map_or("no node runs it".to_owned(), |node| format!("it runs on {node}"));
-            self.add(
-                Subject::Volume(id),
-                kind,
-                state,
-                queues.get(&(&transfer.node, kind == TaskKind::Backup)),
-            );
+            let queue = queues.get(&(&transfer.node, kind == TaskKind::Backup));
+            self.add(Subject::Volume(id), kind, state, queue);
         }
     }
 
@@ -199,12 +186,8 @@ impl Finder<'_> {
         let catalogue = self.catalogue;
         for snapshot in catalogue.provisional_snapshots() {
             if matches!(snapshot.stage, SnapshotStage::Creating(_)) {
-                self.add(
-                    Subject::Volume(snapshot.volume),
-                    TaskKind::Snapshot,
-                    "a snapshot is being created",
-                    snapshot.id,
-                );
+                let subject = Subject::Volume(snapshot.volume);
+                self.add(subject, TaskKind::Snapshot, "a snapshot is being created", snapshot.id);
             }
         }
         for volume in catalogue.volumes() {
@@ -220,7 +203,7 @@ impl Finder<'_> {
 
     /// The stored times that lie in the future, and that a schedule, an alert or an expiry uses.
     fn future_times(&mut self) {
-        let (catalogue, clock) = (self.catalogue, self.context.cluster.clock.read());
+        let (catalogue, clock) = (self.catalogue, self.cluster.clock.read());
         let mut check = |subject, what: std::fmt::Arguments<'_>, at_s: u64| {
             if clock.is_future(at_s) {
                 let state = format!("{what} is dated {}", format_time(at_s.saturating_mul(1000)));

@@ -6,12 +6,16 @@ use crate::{
     diagnostics::diagnosis::{Conditions, Evidence, FULL_BELOW_BYTES},
 };
 use holdfast_cluster::{
-    REPORT_MAX, Scope,
+    NodeStates, REPORT_MAX, Scope,
     peer::{QueryError, StateRequest, Topic},
 };
-use holdfast_meta::{Catalogue, Node};
+use holdfast_local::space;
+use holdfast_meta::{Catalogue, FeatureLevel, Node};
 use holdfast_types::NodeId;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 impl ClusterView {
     /// Sends the `requests`. Only a node that is asked for its report can count as down.
@@ -27,19 +31,14 @@ impl ClusterView {
             states
         };
         let mut states = ask().await;
-        // A link that has just failed has no detour yet, and its far end would look down.
-        let missing = states.errors.iter().filter(|(_, error)| {
-            matches!(error, QueryError::TimedOut { .. } | QueryError::Connection(_))
-        });
-        let missing: Vec<NodeId> = missing.map(|(node, _)| *node).collect();
-        if cluster.find_detours(missing).await {
+        if cluster.find_detours(may_need_detour(&states)).await {
             states = ask().await;
         }
         context.portals.record(cluster.me.id, &states);
         let spaces = states.spaces();
         let full_parts =
             spaces.iter().filter(|it| it.free_bytes < FULL_BELOW_BYTES).map(|it| it.disk).collect();
-        let mut spaces = holdfast_local::space::by_drive(spaces);
+        let mut spaces = space::by_drive(spaces);
         // The view finds a replica's space by binary search.
         spaces.iter_mut().for_each(|space| space.replicas.sort_unstable());
         let mut silent_ms = BTreeMap::new();
@@ -51,12 +50,13 @@ impl ClusterView {
             catalogue: catalogue.clone(),
             meta: cluster.meta.status(),
             snapshot_bytes: states.snapshot_bytes(),
+            late_topics: late_topics(catalogue.feature_level(), &requests, &states),
             states,
             spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
             full_parts,
             silent_ms,
-            unopened: context.disks.unopened(),
-            fill_limits: context.cluster.rules.fill_limits,
+            unopened: context.diagnostics.disks.unopened(),
+            fill_limits: cluster.rules.fill_limits,
             portals: context.portals.clone(),
             tls: cluster.tls_policy(),
             trash_bytes: BTreeMap::new(),
@@ -89,5 +89,60 @@ impl ClusterView {
         let (view, presence) = tokio::join!(Self::ask(context, catalogue, requests), presence);
         let trash_bytes = view.measure_trash(cluster, lists_all).await;
         Self { trash_bytes, presence, ..view }
+    }
+}
+
+/// A link that has just failed has no detour yet, and its far end would look down.
+fn may_need_detour(states: &NodeStates) -> Vec<NodeId> {
+    let is_cut =
+        |it: &QueryError| matches!(it, QueryError::TimedOut { .. } | QueryError::Connection(_));
+    states.errors.iter().filter(|(_, error)| is_cut(error)).map(|(node, _)| *node).collect()
+}
+
+/// The topics that responding nodes have left out, of those on which a verdict of health rests.
+fn late_topics(
+    level: FeatureLevel,
+    requests: &BTreeMap<NodeId, StateRequest>,
+    states: &NodeStates,
+) -> BTreeSet<(NodeId, Topic)> {
+    let mut late = BTreeSet::new();
+    // Releases before 0.8 never send some of these topics.
+    let is_expected =
+        |node: &NodeId| level >= FeatureLevel::V8 && !states.errors.contains_key(node);
+    for (node, state) in states.known.iter().filter(|(node, _)| is_expected(node)) {
+        let has_disk = state.report.iter().flat_map(|it| &it.disks).any(|it| it.failure.is_none());
+        let is_missing = |topic: &&Topic| match topic {
+            Topic::Spaces => has_disk && state.spaces.is_empty(),
+            Topic::Vitals => state.vitals.is_none(),
+            Topic::Waits => state.waits.is_none(),
+            _ => false,
+        };
+        late.extend(requests[node].topics.iter().filter(is_missing).map(|it| (*node, *it)));
+    }
+    late
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_cluster::peer::{NodeState, Vitals};
+
+    #[test]
+    fn a_topic_is_late_only_if_a_responding_node_was_asked_for_it_and_knows_it() {
+        let node = NodeId::from_u128(1);
+        for (level, topic, has_error, is_late) in [
+            (FeatureLevel::V8, Topic::Waits, false, true),
+            (FeatureLevel::V8, Topic::Waits, true, false),
+            (FeatureLevel::V7, Topic::Waits, false, false),
+            (FeatureLevel::V8, Topic::Vitals, false, false),
+            // The node has no disk.
+            (FeatureLevel::V8, Topic::Spaces, false, false),
+        ] {
+            let state = NodeState { vitals: Some(Vitals::default()), ..NodeState::default() };
+            let errors = has_error.then_some((node, QueryError::Unexpected)).into_iter().collect();
+            let states = NodeStates { known: [(node, state)].into(), errors };
+            let late = late_topics(level, &[(node, StateRequest::of([topic]))].into(), &states);
+            assert_eq!(late, is_late.then_some((node, topic)).into_iter().collect(), "{topic:?}");
+        }
     }
 }

@@ -27,11 +27,8 @@ impl ClusterView {
             for ((action, name), spec) in volume.all_schedules() {
                 let texts = options_in_force(&spec).cron.zip(spec.options.cron);
                 if let Some((in_force, stored)) = texts.filter(|(it, stored)| it != stored) {
-                    add(UpgradeChange::Cron {
-                        schedule: format!("{action} schedule {name}"),
-                        stored,
-                        in_force,
-                    });
+                    let schedule = format!("{action} schedule {name}");
+                    add(UpgradeChange::Cron { schedule, stored, in_force });
                 }
             }
         }

@@ -7,7 +7,7 @@
 //! | `collect` | Every node, about everything | The cluster |
 //! | `of_health` | Every node, about the volumes that may be unhealthy | The cluster |
 //! | `around` | Every node, about one volume | That volume, and all nodes and disks |
-//! | `volume`, `some_volumes` | The volumes' nodes | Those volumes |
+//! | `volume`, `describe` | The volumes' nodes | Those volumes |
 //! | `without_volumes` | Every node, about its disks | Nothing |
 
 use super::{ClusterView, drains, failover_keys, has_health, suspects};
@@ -28,7 +28,10 @@ use holdfast_meta::{Catalogue, Volume};
 use holdfast_protect::{backups::api::transfers, snapshots};
 use holdfast_types::{NodeId, VolumeId};
 use holdfast_volumes::repair;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 impl ClusterView {
     /// Describes every node, disk and volume.
@@ -75,23 +78,8 @@ impl ClusterView {
             return Ok(status);
         }
         // These fields were looked up by id, so they belong to the snapshot's volume.
-        Ok(VolumeStatus {
-            attachment: 0,
-            relays: Vec::new(),
-            moves_to: None,
-            snapshots: 0,
-            ..status
-        })
-    }
-
-    /// Describes some volumes of `catalogue`.
-    pub(crate) async fn some_volumes(
-        context: &HealthContext,
-        catalogue: &Arc<Catalogue>,
-        volumes: &[&Volume],
-    ) -> Vec<VolumeStatus> {
-        let view = Self::describe(context, catalogue, volumes, None).await;
-        volumes.iter().map(|volume| view.status(volume)).collect()
+        let relays = Vec::new();
+        Ok(VolumeStatus { attachment: 0, relays, moves_to: None, snapshots: 0, ..status })
     }
 
     /// Asks only the nodes of `volumes`, so no other conditions are complete. A view for a
@@ -102,42 +90,30 @@ impl ClusterView {
         volumes: &[&Volume],
         restricted: Option<NodeId>,
     ) -> Self {
-        let focus = Focus::Cluster(volumes.len() as u64);
-        let scope = with_volumes(Scope::default(), catalogue, volumes);
-        let serving = volumes.iter().flat_map(|it| it.serving_nodes());
-        let serving: BTreeSet<NodeId> = serving.chain([context.cluster.me.id]).collect();
-        let topics = [Topic::Report, Topic::Spaces, Topic::PathFaults, Topic::Portals];
-        let mut requests = scope.requests(&topics);
-        for node in &serving {
-            let request = requests.entry(*node).or_insert_with(|| StateRequest::of([]));
-            request.topics.extend([Topic::Waits, Topic::Portals]);
-            request.topics.extend((*node == context.cluster.me.id).then_some(Topic::PathFaults));
-        }
+        let (requests, serving) = requests_about(catalogue, volumes, context.cluster.me.id);
         let (view, transfers) = tokio::join!(
             Self::ask(context, catalogue, requests),
             transfers::of_volumes(&context.cluster, catalogue, volumes, None),
         );
-        let (long_waits, mut cut_off_users, unknown_waits) =
-            long_waits::by_volume(catalogue, &view.states, serving);
-        cut_off_users.retain(|_, users| {
+        let mut evidence = view.to_evidence(context, volumes, Some(volumes), transfers);
+        evidence.focus = Focus::Cluster(volumes.len() as u64);
+        long_waits::add(&mut evidence, catalogue, &view.states, serving);
+        view.limit_to_volumes(&mut evidence, restricted);
+        view.with_conditions(context, evidence).await
+    }
+
+    fn limit_to_volumes(&self, evidence: &mut Evidence, restricted: Option<NodeId>) {
+        evidence.cut_off_users.retain(|_, users| {
             users.retain(|user| restricted.is_none_or(|node| node == user.0));
             !users.is_empty()
         });
-        let mut evidence = view.to_evidence(context, volumes, Some(volumes), transfers);
         // The paths show whether the silent nodes are down, or this node is cut off from them.
         // They also show why a replica is not created.
-        let is_creating = evidence
-            .volumes
-            .iter()
-            .any(|volume| volume.replicas.iter().any(|it| it.state == ReplicaState::Creating));
-        if is_creating || !unknown_waits.is_empty() || !view.states.errors.is_empty() {
-            view.add_path_faults(&mut evidence);
+        let mut replicas = evidence.volumes.iter().flat_map(|it| &it.replicas);
+        let is_creating = replicas.any(|it| it.state == ReplicaState::Creating);
+        if !is_creating && evidence.unknown_waits.is_empty() && self.states.errors.is_empty() {
+            evidence.nodes.values_mut().for_each(|it| it.path_faults.clear());
         }
-        view.with_conditions(
-            context,
-            Evidence { focus, long_waits, cut_off_users, unknown_waits, ..evidence },
-        )
-        .await
     }
 
     /// Examines all nodes, disks and drains, and the replicas of `volumes`. With a `focus` on the
@@ -153,67 +129,76 @@ impl ClusterView {
             Focus::Volume => (Some(volumes), volumes.to_vec()),
             Focus::Cluster(_) => (None, catalogue.volumes_with_backups().collect()),
         };
-        let mut topics = vec![Topic::Vitals, Topic::PathFaults, Topic::Waits, Topic::Exposure];
         // The transfers of one volume have their own query, which does not grow with the others.
         let has_transfers = only.is_none() && !with_backups.is_empty();
-        topics.extend(has_transfers.then_some(Topic::Transfers));
-        let mut scope = scope_of_cluster(cluster, catalogue, Some(volumes));
-        // Only the planner knows what keeps a drain from finishing, and it needs every volume.
         let drains = drains::remaining(catalogue);
-        if !drains.is_empty() {
-            topics.extend(repair::topics(catalogue));
-            scope = Scope::everything(scope.nodes());
-        }
+        let scope = scope_of_cluster(cluster, catalogue, Some(volumes));
+        let (scope, topics) = plan_examination(catalogue, scope, has_transfers, !drains.is_empty());
         let view = Box::pin(Self::ask_with_details(context, catalogue, &scope, &topics)).await;
-        let states = &view.states;
-        let transfers = transfers::of_volumes(
-            cluster,
-            catalogue,
-            &with_backups,
-            has_transfers.then_some(states),
-        )
-        .await;
-        let drains = drains::with_obstacles(context, catalogue, states, drains);
-        let (long_waits, cut_off_users, unknown_waits) =
-            long_waits::by_volume(catalogue, states, scope.nodes());
-        let mut evidence = view.to_evidence(context, volumes, only, transfers);
-        view.add_path_faults(&mut evidence);
-        if matches!(focus, Focus::Cluster(_)) {
+        let known = has_transfers.then_some(&view.states);
+        let transfers = transfers::of_volumes(cluster, catalogue, &with_backups, known).await;
+        let drains = drains::with_obstacles(context, catalogue, &view.states, drains);
+        let mut evidence =
+            Evidence { focus, drains, ..view.to_evidence(context, volumes, only, transfers) };
+        long_waits::add(&mut evidence, catalogue, &view.states, scope.nodes());
+        if only.is_none() {
             Box::pin(failover_keys::check(cluster, catalogue, &mut evidence)).await;
         }
-        view.with_conditions(
-            context,
-            Evidence { focus, drains, long_waits, cut_off_users, unknown_waits, ..evidence },
-        )
-        .await
-    }
-
-    fn add_path_faults(&self, evidence: &mut Evidence) {
-        for (id, state) in &self.states.known {
-            evidence
-                .nodes
-                .entry(*id)
-                .and_modify(|it| it.path_faults.clone_from(&state.path_faults));
-        }
+        view.with_conditions(context, evidence).await
     }
 
     async fn with_conditions(self, context: &HealthContext, mut evidence: Evidence) -> Self {
         let (cluster, lost_keys) = (&context.cluster, context.security.lost_keys().await);
-        for volume in &mut evidence.volumes {
-            let record = self.catalogue.volume(volume.id.volume());
+        for stripe in &mut evidence.volumes {
+            let record = self.catalogue.volume(stripe.id.volume());
             if let Some(refusals) = record.and_then(|it| lost_keys.refusals(&self.catalogue, it)) {
-                volume.keys =
+                stripe.keys =
                     refusals.iter().map(|(node, why)| (*node, Some(why.clone()))).collect();
             }
-            let engine = volume.engine.and_then(|node| evidence.nodes.get(&node));
+            let engine = stripe.engine.and_then(|node| evidence.nodes.get(&node));
             if engine.is_some_and(|it| it.down.is_none())
-                && cluster.was_just_handed_over(volume.id.volume())
+                && cluster.was_just_handed_over(stripe.id.volume())
             {
-                volume.not_serving = None;
+                stripe.not_serving = None;
             }
         }
         Self { conditions: Conditions::of(&evidence), evidence, ..self }
     }
+}
+
+/// The requests that describe `volumes`, and the nodes at which their clients may wait.
+fn requests_about(
+    catalogue: &Catalogue,
+    volumes: &[&Volume],
+    me: NodeId,
+) -> (BTreeMap<NodeId, StateRequest>, BTreeSet<NodeId>) {
+    let serving: BTreeSet<_> =
+        volumes.iter().flat_map(|it| it.serving_nodes()).chain([me]).collect();
+    let topics = [Topic::Report, Topic::Spaces, Topic::PathFaults, Topic::Portals];
+    let mut requests = with_volumes(Scope::default(), catalogue, volumes).requests(&topics);
+    for node in &serving {
+        let request = requests.entry(*node).or_insert_with(|| StateRequest::of([]));
+        request.topics.extend([Topic::Waits, Topic::Portals]);
+        request.topics.extend((*node == me).then_some(Topic::PathFaults));
+    }
+    (requests, serving)
+}
+
+/// Whom and what to ask beyond the details of nodes and disks.
+fn plan_examination(
+    catalogue: &Catalogue,
+    scope: Scope,
+    has_transfers: bool,
+    has_drains: bool,
+) -> (Scope, Vec<Topic>) {
+    let mut topics = vec![Topic::Vitals, Topic::PathFaults, Topic::Waits, Topic::Exposure];
+    topics.extend(has_transfers.then_some(Topic::Transfers));
+    if !has_drains {
+        return (scope, topics);
+    }
+    // Only the planner knows what keeps a drain from finishing, and it needs every volume.
+    topics.extend(repair::topics(catalogue));
+    (Scope::everything(scope.nodes()), topics)
 }
 
 /// The number of volumes that count in the reports of health.
@@ -229,17 +214,13 @@ fn scope_of_cluster(
     volumes: Option<&[&Volume]>,
 ) -> Scope {
     let nodes = catalogue.active_nodes().map(|node| node.id).chain([cluster.me.id]);
-    match volumes {
-        None => Scope::disks(nodes),
-        // Naming that many volumes would cost more than asking for all.
-        Some(all)
-            if all.iter().map(|it| it.stripes.len()).sum::<usize>() > SCOPE_VOLUMES_MAX
-                || all.len() == catalogue.volume_count() =>
-        {
-            Scope::everything(nodes)
-        }
-        Some(some) => with_volumes(Scope::disks(nodes), catalogue, some),
+    let Some(volumes) = volumes else { return Scope::disks(nodes) };
+    // Naming that many volumes would cost more than asking for all.
+    let are_many = volumes.iter().map(|it| it.stripes.len()).sum::<usize>() > SCOPE_VOLUMES_MAX;
+    if are_many || volumes.len() == catalogue.volume_count() {
+        return Scope::everything(nodes);
     }
+    with_volumes(Scope::disks(nodes), catalogue, volumes)
 }
 
 fn with_volumes(scope: Scope, catalogue: &Catalogue, volumes: &[&Volume]) -> Scope {

@@ -6,10 +6,9 @@ use crate::{
     diagnostics::diagnosis::{
         BackupEvidence, DiskEvidence, Evidence, NodeEvidence, ReplicaEvidence, StripeEvidence,
     },
-    view::qos,
 };
 use holdfast_api::types::{DiskFullness, DiskStatus, SHARE_STATE_LABEL, Transfer, VolumeState};
-use holdfast_cluster::{Cluster, peer::Subject};
+use holdfast_cluster::{Cluster, peer::Subject, volume_settings::describe_qos};
 use holdfast_local::clock::now_ms;
 use holdfast_meta::{LifecyclePhase, Node, StripeRef, Volume};
 use holdfast_protect::backups::api::transfers;
@@ -29,23 +28,17 @@ impl ClusterView {
         let mut volumes: Vec<_> =
             active.flat_map(|it| it.stripes()).map(|it| self.stripe_evidence(it)).collect();
         volumes.sort_by(|a, b| a.name.cmp(&b.name));
+        let all = self.catalogue.volumes_with_backups().map(|it| it.id);
         let with_backups: BTreeSet<_> = match only {
             Some(volumes) => volumes.iter().map(|it| it.id).collect(),
-            None => self
-                .catalogue
-                .volumes_with_backups()
-                .map(|it| it.id)
-                .chain(transfers.keys().copied())
-                .collect(),
+            None => all.chain(transfers.keys().copied()).collect(),
         };
         let backups = with_backups.into_iter().filter_map(|id| {
             let volume = self.catalogue.volume(id).filter(|it| has_health(it))?;
-            let (name, backups) =
-                (volume.shown_name(), transfers::summary(&self.catalogue, volume));
             Some(BackupEvidence {
                 id,
-                name,
-                backups,
+                name: volume.shown_name(),
+                backups: transfers::summary(&self.catalogue, volume),
                 copies_snapshot: volume.inflow().is_some_and(|it| it.snapshot().is_some()),
                 transfers: transfers.remove(&id).unwrap_or_default(),
             })
@@ -83,6 +76,7 @@ impl ClusterView {
             history,
             duplicate_nodes: self.duplicate_nodes(),
             changes: self.changes(only),
+            late_topics: self.late_topics.clone(),
             ..Evidence::default()
         }
     }
@@ -137,11 +131,14 @@ impl ClusterView {
     }
 
     fn node_evidence(&self, node: &Node) -> NodeEvidence {
+        let state = self.states.known.get(&node.id);
         NodeEvidence {
             name: node.name.clone(),
             address: node.peer.clone(),
             zone: node.zone.clone(),
             is_voter: self.meta.voters.contains(&node.id),
+            is_tie_breaker: self.catalogue.node(node.id).is_some_and(|it| it.is_tie_breaker),
+            path_faults: state.map(|it| it.path_faults.clone()).unwrap_or_default(),
             down: self.states.errors.get(&node.id).map(ToString::to_string),
             silent_ms: self.silent_ms.get(&node.id).copied(),
             metadata_fault: self.metadata_fault(node.id),
@@ -160,7 +157,8 @@ impl ClusterView {
             (known, _) => known,
         };
         let evidence = DiskEvidence {
-            node: self.catalogue.drive(id).map_or(self.me.id, |disk| disk.node),
+            node: self.catalogue.drive(id).map_or(self.me.id, |drive| drive.node),
+            replicas: self.catalogue.drive_replicas(id),
             path: disk.path,
             failure: disk.failure,
             is_unopened: disk.backend.is_none(),
@@ -204,7 +202,7 @@ impl ClusterView {
             replicas: replicas.collect(),
             placement_problem: self.obstacle(stripe),
             waiting_maintenance: self.waiting_maintenance(stripe),
-            qos: qos::to_api(stripe.volume),
+            qos: describe_qos(&stripe.volume.settings),
             keys: Vec::new(),
         }
     }
@@ -214,7 +212,7 @@ impl ClusterView {
     /// quorum.
     fn why_not_serving(&self, stripe: StripeRef<'_>) -> Option<String> {
         let node = stripe.volume.attached?.node;
-        let state = self.state(stripe, self.engine(stripe));
+        let state = self.state(stripe);
         if state != VolumeState::Serving {
             return Some(state.to_string());
         }

@@ -30,13 +30,19 @@ pub(super) async fn check(cluster: &Cluster, catalogue: &Catalogue, evidence: &m
             });
         }
     }
-    let mut answers = checks.join_all().await;
-    answers.sort();
-    for (at, node, refusal) in &answers {
-        if answers.iter().all(|other| other.0 != *at || other.2.is_some()) {
-            evidence.volumes[*at].keys.push((*node, refusal.clone()));
-        }
+    for (at, node, refusal) in unanimous(checks.join_all().await) {
+        evidence.volumes[at].keys.push((node, refusal));
     }
+}
+
+/// Keeps the answers about those volumes for which every answer is a refusal.
+fn unanimous(
+    mut answers: Vec<(usize, NodeId, Option<String>)>,
+) -> Vec<(usize, NodeId, Option<String>)> {
+    let servable: BTreeSet<_> = answers.iter().filter(|it| it.2.is_none()).map(|it| it.0).collect();
+    answers.retain(|it| !servable.contains(&it.0));
+    answers.sort();
+    answers
 }
 
 /// The nodes that could replace each lost engine that needs a key, by its first stripe's position.
@@ -51,8 +57,7 @@ fn candidates(catalogue: &Catalogue, evidence: &Evidence) -> BTreeMap<usize, BTr
     });
     let mut found = BTreeMap::new();
     for (at, stripe) in waiting.take(VOLUMES_MAX) {
-        let voters = stripe.replicas.iter().filter(|it| it.voter).map(|it| it.node);
-        let nodes = voters.chain(stripe.relays.iter().copied());
+        let nodes = stripe.voters().map(|it| it.node).chain(stripe.relays.iter().copied());
         found.insert(at, nodes.filter(|node| evidence.is_up(*node)).collect::<BTreeSet<_>>());
     }
     found

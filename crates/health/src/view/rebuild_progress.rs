@@ -3,21 +3,13 @@
 use holdfast_api::types::{FillStatus, ReplicaState, ReplicaStatus};
 use holdfast_cluster::{Cluster, peer::RebuildReport};
 use holdfast_meta::StripeRef;
+use holdfast_types::NodeId;
 
 /// Adds rebuild progress to the status of a volume's replicas.
 pub(crate) async fn add(cluster: &Cluster, stripe: StripeRef<'_>, replicas: &mut [ReplicaStatus]) {
-    for replica in replicas.iter_mut().filter(|replica| may_be_rebuilding(replica)) {
-        let mut copies = stripe.set.all();
-        let Some(copy) = copies.find(|copy| copy.replica.to_string() == replica.id) else {
-            continue;
-        };
-        // A node reports one progress value per volume. If the node has both a voter and a learner,
-        // the value belongs to the learner.
-        let has_learner = stripe.set.learners.iter().any(|other| other.node == copy.node);
-        if replica.holds_all() && has_learner {
-            continue;
-        }
-        replica.fill = cluster.rebuild_progress(copy.node, stripe.id).await.and_then(to_api);
+    for replica in replicas {
+        let Some(node) = node_to_ask(stripe, replica) else { continue };
+        replica.fill = cluster.rebuild_progress(node, stripe.id).await.and_then(to_api);
         if let Some(fill) = replica.fill.as_mut().filter(|_| replica.state == ReplicaState::Slow) {
             // A slow replica is not gaining on new writes, so its remaining time is unknown.
             fill.left_s = None;
@@ -25,9 +17,16 @@ pub(crate) async fn add(cluster: &Cluster, stripe: StripeRef<'_>, replicas: &mut
     }
 }
 
-/// Includes idle replicas, because without a serving engine only their node knows of a rebuild.
-fn may_be_rebuilding(replica: &ReplicaStatus) -> bool {
-    matches!(replica.state, ReplicaState::CatchingUp | ReplicaState::Slow | ReplicaState::Idle)
+/// The node of a replica of `stripe` that may be rebuilding. That includes idle replicas, because
+/// without a serving engine only their node knows of a rebuild.
+fn node_to_ask(stripe: StripeRef<'_>, replica: &ReplicaStatus) -> Option<NodeId> {
+    let may_be_rebuilding =
+        matches!(replica.state, ReplicaState::CatchingUp | ReplicaState::Slow | ReplicaState::Idle);
+    let node = stripe.set.all().find(|copy| copy.replica.to_string() == replica.id)?.node;
+    // A node reports one progress value per stripe. If the node has both a voter and a learner, the
+    // value belongs to the learner.
+    let has_learner = stripe.set.learners.iter().any(|other| other.node == node);
+    (may_be_rebuilding && !(replica.holds_all() && has_learner)).then_some(node)
 }
 
 /// The progress of a volume's stripes, which are rebuilt on one node at the same time.

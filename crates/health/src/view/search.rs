@@ -12,12 +12,9 @@ const PAGE_MAX: usize = 500;
 pub async fn search(context: &HealthContext, search: &VolumeSearch) -> VolumePage {
     let (catalogue, text) = (context.cluster.catalogue(), search.text.to_ascii_lowercase());
     let contains = |volume: &Volume, word: &str| {
+        let mut labels = volume.settings.labels.values();
         volume.name.as_str().contains(word)
-            || volume
-                .settings
-                .labels
-                .values()
-                .any(|value| value.to_ascii_lowercase().contains(word))
+            || labels.any(|it| it.to_ascii_lowercase().contains(word))
     };
     let words: std::collections::BTreeSet<_> = text.split_whitespace().collect();
     let matches = |it: &&Volume| it.is_listed() && words.iter().all(|word| contains(it, word));
@@ -25,5 +22,6 @@ pub async fn search(context: &HealthContext, search: &VolumeSearch) -> VolumePag
     found.sort_unstable_by_key(|volume| (volume.name.as_str(), volume.id));
     let (total, limit) = (found.len(), search.limit.unwrap_or(PAGE_DEFAULT).min(PAGE_MAX));
     let page: Vec<_> = found.into_iter().skip(search.offset).take(limit).collect();
-    VolumePage { volumes: ClusterView::some_volumes(context, &catalogue, &page).await, total }
+    let view = ClusterView::describe(context, &catalogue, &page, None).await;
+    VolumePage { volumes: page.iter().map(|volume| view.status(volume)).collect(), total }
 }

@@ -1,10 +1,10 @@
 //! Completes the status of one volume with its clients, rebuilds and scrubs.
 
-use crate::view::{qos, rebuild_progress};
-use holdfast_api::types::{ClientStatus, ScrubStatus, VolumeStatus};
+use crate::{diagnostics::api::ask, view::rebuild_progress};
+use holdfast_api::types::{ClientStatus, ScrubStatus, ThrottledTime, VolumeStatus};
 use holdfast_cluster::{
-    Cluster, name_of,
-    peer::{ClientReport, ScrubRecord},
+    Cluster, REPORT_MAX, name_of,
+    peer::{ClientReport, DiagnosticsQuery, DiagnosticsResponse, ScrubRecord},
 };
 use holdfast_local::clock::now_s;
 use holdfast_volumes::scrub::scrubbing_node;
@@ -41,9 +41,12 @@ pub async fn with_usage(cluster: &Cluster, name: &str, mut volume: VolumeStatus)
     volume.scrub = Option::<Vec<_>>::from_iter(scrubs).and_then(|all| scrub_status(&all));
     if let Some(attached) = known.attached {
         let id = known.id;
-        let throttled = qos::throttled(cluster, attached.node, id);
+        let throttled = ask(cluster, attached.node, DiagnosticsQuery::Throttled(id), REPORT_MAX);
         let (usage, throttled) = tokio::join!(cluster.usage(attached.node, id), throttled);
-        volume.qos.throttled = throttled;
+        if let Ok(DiagnosticsResponse::Throttled(Some(time))) = throttled {
+            let (limit_ms, share_ms) = (time.limit_us / 1000, time.share_us / 1000);
+            volume.qos.throttled = Some(ThrottledTime { limit_ms, share_ms });
+        }
         let shown = |client: ClientReport| ClientStatus {
             machine: client.machine,
             present_s: client.connected_s,
@@ -59,7 +62,6 @@ pub async fn with_usage(cluster: &Cluster, name: &str, mut volume: VolumeStatus)
         }
         volume.notes = usage.notes;
     }
-
     volume
 }
 

@@ -1,7 +1,7 @@
 //! Turns the nodes' load samples into rates.
 
 use super::health_summary::ClusterHealth;
-use crate::{context::HealthContext, diagnostics::full_in_s, view::rebuild_progress};
+use crate::{context::HealthContext, diagnostics::forecast::full_in_s, view::rebuild_progress};
 use holdfast_api::types::{
     Activity, ActivityFilter, ActivitySort, DiskActivity, IoRates, NodeActivity, RebuildActivity,
     ShardActivity, VolumeActivity,

@@ -4,8 +4,8 @@ use super::activity::ClusterLoad;
 use crate::{
     context::HealthContext,
     diagnostics::{
-        PROBE_WINDOW,
         diagnosis::{Evidence, Neighbour, RebuildEvidence},
+        probe,
     },
     view::{ClusterView, rebuild_progress, stale_reason},
 };
@@ -18,12 +18,15 @@ use holdfast_cluster::{
 };
 use holdfast_meta::{Catalogue, Volume};
 use holdfast_types::{NodeId, VolumeId};
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::timeout;
 
 /// The timeout for a probe or a key check. It is generous, because a CPU-starved node answers late
 /// and its answer matters most to the diagnosis.
-const PROBE_MAX: Duration = PROBE_WINDOW.saturating_add(Duration::from_secs(3));
+const PROBE_MAX: Duration = probe::WINDOW.saturating_add(Duration::from_secs(3));
 /// A diagnosis of the whole cluster traces this many top volumes from each of two rankings.
 const TRACED_PER_RANKING: usize = 8;
 /// For a volume, further nodes are probed for comparison until there are this many.
@@ -38,36 +41,48 @@ pub(super) async fn of_volume(context: &HealthContext, volume: &Volume) -> Evide
         return evidence;
     }
     evidence.volumes.iter_mut().for_each(|stripe| stripe.is_shown = true);
-    let involved =
-        evidence.volumes.iter().flat_map(|stripe| stripe.nodes()).chain([context.cluster.me.id]);
-    let mut nodes: BTreeSet<NodeId> = involved.collect();
+    let (nodes, key_nodes) = nodes_to_ask(&evidence, volume);
+    let traced = [volume.id];
+    let keys =
+        join_all(key_nodes.into_iter().map(|node| key_error(&context.cluster, node, volume.id)));
+    let measured = measure(&context.cluster, &mut evidence, nodes, &traced);
+    let (mut keys, ()) = tokio::join!(keys, measured);
+    let others = further_key_nodes(&context.cluster.catalogue(), volume, &keys);
+    let asked = others.into_iter().map(|node| key_error(&context.cluster, node, volume.id));
+    keys.extend(join_all(asked).await.into_iter().filter(|it| it.1.is_none()));
+    evidence.volumes[0].keys = keys;
+    evidence
+}
+
+/// The nodes to probe for `volume`, and those to ask for its key.
+fn nodes_to_ask(evidence: &Evidence, volume: &Volume) -> (Vec<NodeId>, Vec<NodeId>) {
+    let involved = evidence.volumes.iter().flat_map(|stripe| stripe.nodes());
+    let mut nodes: BTreeSet<NodeId> = involved.chain([evidence.me]).collect();
     for node in evidence.nodes.keys().filter(|node| evidence.is_up(**node)) {
         if nodes.len() < COMPARED_NODES {
             nodes.insert(*node);
         }
     }
-    let (nodes, traced) = (Vec::from_iter(nodes), [volume.id]);
     let needs_key = volume.attached.is_none() || evidence.volumes[0].not_serving.is_some();
     let key_nodes = match volume.attached {
         _ if !needs_key || volume.wrapped_key.is_none() => Vec::new(),
         Some(attached) if evidence.is_up(attached.node) => vec![attached.node],
-        _ => nodes.clone(),
+        _ => nodes.iter().copied().filter(|node| evidence.is_up(*node)).collect(),
     };
-    let key_nodes: Vec<_> = key_nodes.into_iter().filter(|node| evidence.is_up(*node)).collect();
-    let keys =
-        join_all(key_nodes.into_iter().map(|node| key_error(&context.cluster, node, volume.id)));
-    let measured = measure(&context.cluster, &mut evidence, nodes, &traced);
-    let (mut keys, ()) = tokio::join!(keys, measured);
-    if volume.attached.is_none() && !keys.is_empty() && keys.iter().all(|it| it.1.is_some()) {
-        // The key may be on other nodes only, such as idle compute nodes.
-        let catalogue = context.cluster.catalogue();
-        let others = catalogue.all_nodes().filter(|it| !it.is_restricted()).map(|it| it.id);
-        let others: Vec<_> = others.filter(|node| keys.iter().all(|it| it.0 != *node)).collect();
-        let asked = others.into_iter().map(|node| key_error(&context.cluster, node, volume.id));
-        keys.extend(join_all(asked).await.into_iter().filter(|it| it.1.is_none()));
-    }
-    evidence.volumes[0].keys = keys;
-    evidence
+    (Vec::from_iter(nodes), key_nodes)
+}
+
+/// If all `keys` of a detached volume are errors, its key may be on other nodes, such as idle
+/// compute nodes.
+fn further_key_nodes(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    keys: &[(NodeId, Option<String>)],
+) -> Vec<NodeId> {
+    let all_refuse =
+        volume.attached.is_none() && !keys.is_empty() && keys.iter().all(|it| it.1.is_some());
+    let others = catalogue.all_nodes().filter(|it| all_refuse && !it.is_restricted());
+    others.map(|it| it.id).filter(|node| keys.iter().all(|it| it.0 != *node)).collect()
 }
 
 pub(super) async fn of_cluster(context: &HealthContext, load: &ClusterLoad) -> Evidence {
@@ -90,34 +105,39 @@ async fn key_error(cluster: &Cluster, node: NodeId, id: VolumeId) -> (NodeId, Op
     (node, error)
 }
 
-/// Probes `nodes` and takes their load samples. Nodes that have long been silent are only pinged by
-/// the others, which tells a node that is down from one that is cut off from this one.
+/// The probe of each node. Nodes that have long been silent are only pinged by the others, which
+/// tells a node that is down from one that is cut off from this one.
+fn plan_probes(
+    evidence: &Evidence,
+    nodes: &[NodeId],
+    traced: &[VolumeId],
+) -> Vec<(NodeId, DiagnosticsQuery)> {
+    let probes = nodes.iter().enumerate().filter_map(|(at, node)| {
+        evidence
+            .nodes
+            .get(node)
+            .filter(|it| it.down.is_none() || it.silent_ms < Some(SILENT_MS))?;
+        let others = nodes[at + 1..].iter().chain(&nodes[..at]);
+        let peers = others.take(PINGED_NODES).copied().collect();
+        Some((*node, DiagnosticsQuery::Probe { volumes: traced.to_vec(), peers }))
+    });
+    probes.collect()
+}
+
+/// Probes `nodes` and takes their load samples.
 async fn measure(
     cluster: &Cluster,
     evidence: &mut Evidence,
     nodes: Vec<NodeId>,
     traced: &[VolumeId],
 ) {
-    let (mut probed, mut probes, mut caches) = (Vec::new(), Vec::new(), Vec::new());
-    for (at, node) in nodes.iter().enumerate() {
-        let Some(state) = evidence.nodes.get(node) else { continue };
-        if state.down.is_some() && state.silent_ms.is_some_and(|ms| ms >= SILENT_MS) {
-            continue;
-        }
-        let others = nodes[at + 1..].iter().chain(&nodes[..at]);
-        let peers = others.take(PINGED_NODES).copied().collect();
-        let query = DiagnosticsQuery::Probe { volumes: traced.to_vec(), peers };
-        probed.push(*node);
-        probes.push(super::ask(cluster, *node, query, PROBE_MAX));
-        caches.push(super::ask(cluster, *node, DiagnosticsQuery::MapCaches, PROBE_MAX));
-    }
-    let ask =
-        |node: &NodeId| super::ask(cluster, *node, DiagnosticsQuery::ShortOfMemory, PROBE_MAX);
-    let memory: Vec<_> = probed.iter().map(ask).collect();
+    let probes = plan_probes(evidence, &nodes, traced);
+    let probed: Vec<NodeId> = probes.iter().map(|it| it.0).collect();
+    let ask = |node, query| super::ask(cluster, node, query, PROBE_MAX);
     let (probes, caches, memory, loads) = tokio::join!(
-        join_all(probes),
-        join_all(caches),
-        join_all(memory),
+        join_all(probes.into_iter().map(|(node, query)| ask(node, query))),
+        join_all(probed.iter().map(|node| ask(*node, DiagnosticsQuery::MapCaches))),
+        join_all(probed.iter().map(|node| ask(*node, DiagnosticsQuery::ShortOfMemory))),
         super::loads(cluster, probed.clone())
     );
     for (((node, probe), caches), memory) in probed.iter().zip(probes).zip(caches).zip(memory) {
@@ -148,7 +168,6 @@ async fn measure(
 }
 
 fn add_load(evidence: &mut Evidence, catalogue: &Catalogue, node: NodeId, sample: &LoadSample) {
-    let name = |id| catalogue.volume(id).map(Volume::shown_name);
     let rate = |count: u64| count.saturating_mul(1_000_000) / sample.interval_us.max(1);
     evidence.rebuilds.extend(sample.rebuilds.iter().filter_map(|rebuild| {
         Some(RebuildEvidence {
@@ -159,25 +178,44 @@ fn add_load(evidence: &mut Evidence, catalogue: &Catalogue, node: NodeId, sample
         })
     }));
     // The stripes of a volume that share a shard are one neighbour.
-    let mut loads = std::collections::BTreeMap::<_, (u64, u64)>::new();
+    let mut loads = BTreeMap::<_, (u64, u64)>::new();
     for stripe in &sample.volumes {
         let (requests, bytes) = loads.entry((stripe.stripe.volume(), stripe.shard)).or_default();
         *requests = requests.saturating_add(stripe.io.requests());
         *bytes = bytes.saturating_add(stripe.io.bytes());
     }
-    evidence.neighbours.extend(loads.into_iter().filter_map(
-        |((volume, shard), (requests, bytes))| {
-            let record = catalogue.volume(volume)?;
-            Some(Neighbour {
-                shown_id: record.shown_id(),
-                attachment: record.current_attachment(),
-                volume,
-                name: name(volume)?,
-                engine: node,
-                shard,
-                iops: rate(requests),
-                bytes_per_s: rate(bytes),
-            })
-        },
-    ));
+    for ((volume, shard), (requests, bytes)) in loads {
+        evidence.neighbours.extend(catalogue.volume(volume).map(|record| Neighbour {
+            shown_id: record.shown_id(),
+            attachment: record.current_attachment(),
+            volume,
+            name: record.shown_name(),
+            engine: node,
+            shard,
+            iops: rate(requests),
+            bytes_per_s: rate(bytes),
+        }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::diagnostics::diagnosis::NodeEvidence;
+
+    #[test]
+    fn a_node_is_probed_unless_it_has_long_been_silent() {
+        let nodes = [1, 2].map(NodeId::from_u128);
+        for (is_down, silent_ms, is_probed) in [
+            (false, Some(SILENT_MS), true),
+            (true, None, true),
+            (true, Some(SILENT_MS - 1), true),
+            (true, Some(SILENT_MS), false),
+        ] {
+            let node =
+                NodeEvidence { down: is_down.then(String::new), silent_ms, ..Default::default() };
+            let evidence = Evidence { nodes: [(nodes[0], node)].into(), ..Evidence::default() };
+            assert_eq!(plan_probes(&evidence, &nodes, &[]).len(), usize::from(is_probed));
+        }
+    }
 }

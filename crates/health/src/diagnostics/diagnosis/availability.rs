@@ -42,11 +42,8 @@ pub(super) fn nodes(report: &mut Report<'_>) {
         if let Some(error) = node.down.as_ref().filter(|_| !is_running(id))
             && (evidence.concerns(component) || breaks_quorum)
         {
-            let severity = if breaks_quorum {
-                Severity::Critical
-            } else {
-                report.severity_of_failure(component)
-            };
+            let usual = report.severity_of_failure(component);
+            let severity = if breaks_quorum { Severity::Critical } else { usual };
             let summary = match evidence.probes().any(|(_, probe)| probe.reachable.contains(&id)) {
                 true => format!("Node {name} barely responds; it may be overloaded or swapping."),
                 false => format!("Node {name} is down, or no other node can reach it."),
@@ -54,15 +51,9 @@ pub(super) fn nodes(report: &mut Report<'_>) {
             let silence = node.silent_ms.map(|ms| time(ms.saturating_mul(1000)));
             let draft = Draft::new(Cause::NodeDown, severity, component, summary)
                 .fact(format!("query from {}", evidence.name(evidence.me)), error)
-                .facts(silence.map(|time| measurement("silent for at least", time)))
+                .optional_fact("silent for at least", silence)
                 .facts(evidence.subject_volume().map(in_sync))
-                .remedy(format!(
-                    "Check that the machine is up, that its Holdfast process is running, and that \
-                     its network works. Its replicas catch up when it returns, and are otherwise \
-                     rebuilt elsewhere after `--replace-after`. If it is permanently lost, then \
-                     run `{remove_lost_node}`.",
-                    remove_lost_node = advice::remove_lost_node(&id)
-                ));
+                .remedy(down_node_remedy(evidence, id));
             report.add(draft);
         }
         if let Some(fault) = node.metadata_fault.as_ref().filter(|_| evidence.concerns(component)) {
@@ -98,18 +89,35 @@ pub(super) fn nodes(report: &mut Report<'_>) {
             ),
         };
         let voter_count = voters().count();
-        let draft = Draft::new(
-            Cause::MetadataQuorum,
-            Severity::Critical,
-            Component::Cluster,
-            summary.into(),
-        )
-        .category("this node has no working metadata group")
-        .fact("voters running", format!("{} of {voter_count}", voter_count - lost.len()))
-        .facts(evidence.stale.as_ref().map(|reason| measurement("reason", reason)))
-        .remedy(remedy);
+        let (severity, summary) = (Severity::Critical, summary.to_owned());
+        let draft = Draft::new(Cause::MetadataQuorum, severity, Component::Cluster, summary)
+            .category("this node has no working metadata group")
+            .fact("voters running", format!("{} of {voter_count}", voter_count - lost.len()))
+            .optional_fact("reason", evidence.stale.as_ref())
+            .remedy(remedy);
         report.add(draft);
     }
+}
+
+fn down_node_remedy(evidence: &Evidence, node: NodeId) -> String {
+    let has_replicas = evidence.disks.values().any(|it| it.node == node && it.replicas > 0);
+    let (effect, replace) = match evidence.nodes[&node].is_tie_breaker && !has_replicas {
+        true => (
+            "It is a tie-breaker and holds no volume data, but the metadata group lacks its vote, so \
+             the next failure of a voter can stop I/O.",
+            ", and start another machine with `--role tie-breaker`",
+        ),
+        false => (
+            "Its replicas catch up when it returns, and are otherwise rebuilt elsewhere after \
+             `--replace-after`.",
+            "",
+        ),
+    };
+    let remove = advice::remove_lost_node(&node);
+    format!(
+        "Check that the machine is up, that its Holdfast process is running, and that its network \
+         works. {effect} If it is permanently lost, then run `{remove}`{replace}."
+    )
 }
 
 /// Whether `node` has answered a ping during `probe`.
@@ -160,20 +168,14 @@ pub(super) fn seeds(report: &mut Report<'_>) {
 /// Finds nodes that refuse all new clients of a protocol, because its access file is unusable.
 pub(super) fn access_files(report: &mut Report<'_>) {
     let evidence = report.evidence;
-    for (&id, node) in
-        evidence.nodes.iter().filter(|(id, _)| evidence.concerns(Component::Node(**id)))
-    {
+    for (&id, node) in evidence.concerned_nodes() {
+        let component = Component::Node(id);
         for (protocol, error) in node.vitals.iter().flat_map(|it| &it.unusable_files) {
             let summary = format!(
                 "Node {} refuses new {protocol} connections, because it cannot use its access file.",
                 node.name
             );
-            let draft = Draft::new(
-                Cause::AccessFile,
-                Severity::Warning,
-                Component::Node(id),
-                summary,
-            )
+            let draft = Draft::new(Cause::AccessFile, Severity::Warning, component, summary)
             .category(&format!("nodes that refuse {protocol} clients"))
             .fact("error", error)
             .remedy(
@@ -190,9 +192,9 @@ fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
     let mut cuts = Vec::new();
     for (from, probe) in evidence.probes() {
         // Skip CPU-starved nodes, which miss lease renewals although the network works.
-        let is_starved = |node: NodeId| report.blames(Component::Node(node), &[Cause::Cpu]);
         let cut = probe.unreachable.iter().filter(|(to, _)| {
-            is_running(*to) && !answers(probe, *to) && !is_starved(from) && !is_starved(*to)
+            let is_starved = report.is_starved(from) || report.is_starved(*to);
+            is_running(*to) && !answers(probe, *to) && !is_starved
         });
         cuts.extend(cut.map(|(to, error)| (from, *to, error)));
     }
@@ -209,9 +211,7 @@ fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
         evidence.concerns(Component::Node(*to))
             && (evidence.concerns(Component::Node(*from)) || !evidence.is_up(*to))
     });
-    let is_reported =
-        |node: NodeId| report.blames(Component::Node(node), &[Cause::NetworkPartition]);
-    cuts.retain(|(from, to, _)| !is_reported(*from) && !is_reported(*to));
+    cuts.retain(|(from, to, _)| !report.is_partitioned(*from) && !report.is_partitioned(*to));
     for (node, others) in common_ends(evidence, cuts.iter().map(|(from, to, _)| (*from, *to))) {
         let (component, name) = (Component::Node(node), evidence.name(node));
         let others = evidence.names(others);
@@ -219,23 +219,15 @@ fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
             format!("Node {name} is running, but the network between it and {others} is cut.");
         let errors = cuts.iter().filter(|(from, to, _)| node == *from || node == *to);
         let errors = errors.map(|(from, to, error)| {
-            measurement(
-                format!("connection from {} to {}", evidence.name(*from), evidence.name(*to)),
-                error,
-            )
+            let (from, to) = (evidence.name(*from), evidence.name(*to));
+            measurement(format!("connection from {from} to {to}"), error)
         });
-        let draft = Draft::new(
-            Cause::NetworkPartition,
-            report.severity_of_failure(component),
-            component,
-            summary,
-        )
-        .facts(errors)
-        .facts(evidence.stale.as_ref().map(|reason| {
-            measurement(format!("metadata on {}", evidence.name(evidence.me)), reason)
-        }))
-        .facts(evidence.subject_volume().map(in_sync))
-        .remedy(paths::cut_remedy(&name, &others));
+        let severity = report.severity_of_failure(component);
+        let draft = Draft::new(Cause::NetworkPartition, severity, component, summary)
+            .facts(errors)
+            .facts(paths::stale_metadata(evidence))
+            .facts(evidence.subject_volume().map(in_sync))
+            .remedy(paths::cut_remedy(&name, &others));
         report.add(draft);
     }
 }
@@ -297,23 +289,18 @@ fn failed_disk_remedy(evidence: &Evidence, drive: DriveId, node: &str) -> String
 /// Finds disks that have failed or are full.
 pub(super) fn disks(report: &mut Report<'_>) {
     let evidence = report.evidence;
-    for (&id, disk) in
-        evidence.disks.iter().filter(|(id, _)| evidence.concerns(Component::Disk(**id)))
-    {
+    let concerned = evidence.disks.iter().filter(|it| evidence.concerns(Component::Disk(*it.0)));
+    for (&id, disk) in concerned {
         let (component, name, node) =
             (Component::Disk(id), evidence.disk_name(id), evidence.name(disk.node));
         let is_full = disk.available_bytes.is_some_and(|bytes| bytes < FULL_BELOW_BYTES);
         if let Some(failure) = &disk.failure {
             let summary = format!("Disk {name} has failed or is missing.");
-            let draft = Draft::new(
-                Cause::DiskFailed,
-                report.severity_of_failure(component),
-                component,
-                summary,
-            )
-            .fact("error", failure)
-            .facts(evidence.subject_volume().map(in_sync))
-            .remedy(failed_disk_remedy(evidence, id, &node));
+            let severity = report.severity_of_failure(component);
+            let draft = Draft::new(Cause::DiskFailed, severity, component, summary)
+                .fact("error", failure)
+                .facts(evidence.subject_volume().map(in_sync))
+                .remedy(failed_disk_remedy(evidence, id, &node));
             report.add(draft);
         } else if is_full || disk.fullness != DiskFullness::Room {
             let (severity, category, state) = match disk.fullness {
@@ -328,17 +315,13 @@ pub(super) fn disks(report: &mut Report<'_>) {
                 }
                 None => "Add",
             };
-            let draft = Draft::new(
-                Cause::DiskFull,
-                severity,
-                component,
-                format!("Disk {name} is {state}."),
-            )
-            .category(category)
-            .facts(disk.used_percent.map(|used| measurement("used", format!("{used} %"))))
-            .facts(disk.available_bytes.map(|free| measurement("available", size::show(free))))
-            .facts(disk.snapshot_warning.as_ref().map(|text| measurement("snapshots", text)))
-            .facts(disk.trash_bytes.map(|bytes| measurement("in the trash", size::show(bytes))))
+            let summary = format!("Disk {name} is {state}.");
+            let draft = Draft::new(Cause::DiskFull, severity, component, summary)
+                .category(category)
+                .optional_fact("used", disk.used_percent.map(|used| format!("{used} %")))
+                .optional_fact("available", disk.available_bytes.map(size::show))
+                .optional_fact("snapshots", disk.snapshot_warning.as_ref())
+                .optional_fact("in the trash", disk.trash_bytes.map(size::show))
             .remedy(format!(
                 "{first} a disk to {node} (`holdfast disk add`), delete volumes or snapshots, run \
                      `fstrim` on the clients, or free space on the disk's file system."

@@ -44,13 +44,11 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
     for (target, error) in backups.errors.iter().chain(running).collect::<BTreeMap<_, _>>() {
         let summary = format!("The backups of volume {name} to target {target} fail.");
         let draft = warning(Cause::BackupTransfer, "volumes whose backups fail", summary);
+        let back_up = advice::back_up(name, target, id);
         let is_retried = |it: &Transfer| it.kind == TransferKind::Backup && it.target == *target;
         let remedy = match transfers.iter().any(is_retried) {
             true => FOLLOW_ERROR.to_owned(),
-            false => format!(
-                "Do what the error says, then run `{back_up}`.",
-                back_up = advice::back_up(&name, &target, id)
-            ),
+            false => format!("Do what the error says, then run `{back_up}`."),
         };
         add(draft.fact("error", error).remedy(remedy));
     }
@@ -60,16 +58,12 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
              not be restorable."
         );
         let draft = warning(Cause::Drill, "volumes whose restore drill failed", summary);
-        add(draft.fact("error", error).remedy(format!(
-            "Follow the error's advice, then run `{drill}`.",
-            drill = advice::drill(&name, &target, id)
-        )));
+        let remedy =
+            format!("Follow the error's advice, then run `{}`.", advice::drill(name, target, id));
+        add(draft.fact("error", error).remedy(remedy));
     }
-    transfers
-        .iter()
-        .filter_map(|it| transfer(evidence, it, *copies_snapshot))
-        .chain(restore_or_standby)
-        .for_each(add);
+    let failing = transfers.iter().filter_map(|it| transfer(evidence, it, *copies_snapshot));
+    failing.chain(restore_or_standby).for_each(add);
 }
 
 #[track_caller]
@@ -143,9 +137,8 @@ fn transfer(evidence: &Evidence, transfer: &Transfer, copies_snapshot: bool) -> 
         let key = key_of(SubjectKind::Volume, volume, Cause::BackupTransfer, "", category);
         if evidence.history.onsets.contains_key(&key) {
             let draft = draft.fact("lag", "unknown until the engine has reached the target");
-            return Some(
-                draft.remedy("Check that the engine's node runs and can reach the target."),
-            );
+            let remedy = "Check that the engine's node runs and can reach the target.";
+            return Some(draft.remedy(remedy));
         }
     }
     let is_late = |lag_ms: &u64| {

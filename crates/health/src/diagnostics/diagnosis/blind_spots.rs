@@ -1,7 +1,8 @@
 //! Finds the volumes that the reporting node cannot judge, because it is the sick part itself.
 
-use super::{Component, Evidence, Report, StripeEvidence};
+use super::{Component, Evidence, ReplicaEvidence, Report, StripeEvidence};
 use holdfast_api::types::Cause;
+use holdfast_cluster::peer::Topic;
 use holdfast_types::NodeId;
 
 /// Why the catalogue of a node with a hung store may be out of date.
@@ -13,6 +14,8 @@ const NO_GROUP: &str = "this node has no working metadata group, which an attach
 const CUT_OFF: &str = "this node is cut off from running nodes";
 /// Why a serving engine does not prove that its clients get answers.
 const WAITS_UNKNOWN: &str = "a partitioned node has not said whether its clients wait";
+const WAITS_LATE: &str = "a node has not said in time whether its clients wait";
+const SPACE_LATE: &str = "a node has not said in time whether its disks have space";
 
 /// Why the health of `volume` is unknown, if it is.
 pub(super) fn reason(report: &Report<'_>, volume: &StripeEvidence) -> Option<&'static str> {
@@ -29,10 +32,8 @@ pub(super) fn reason(report: &Report<'_>, volume: &StripeEvidence) -> Option<&'s
     }
     if is_served && !(is_own && evidence.is_store_hung) {
         let mut serving = volume.engine.iter().chain(&volume.relays);
-        let hides_waits = |node: &NodeId| {
-            evidence.unknown_waits.contains(node)
-                && report.blames(Component::Node(*node), &[Cause::NetworkPartition])
-        };
+        let hides_waits =
+            |it: &NodeId| evidence.unknown_waits.contains(it) && report.is_partitioned(*it);
         return serving.any(hides_waits).then_some(WAITS_UNKNOWN);
     }
     if evidence.is_store_hung {
@@ -56,8 +57,18 @@ pub(super) fn reason(report: &Report<'_>, volume: &StripeEvidence) -> Option<&'s
         Some(engine) => is_hidden(engine) || evidence.stale.is_some() && is_elsewhere(engine),
         None => volume.nodes().any(is_hidden),
     };
-    (lacks_witness && report.blames(Component::Node(evidence.me), &[Cause::NetworkPartition]))
-        .then_some(CUT_OFF)
+    (lacks_witness && report.is_partitioned(evidence.me)).then_some(CUT_OFF)
+}
+
+/// Why `volume` may be unhealthy even if the rules find nothing. What they do find still holds.
+pub(super) fn late_answer(evidence: &Evidence, volume: &StripeEvidence) -> Option<&'static str> {
+    if volume.engine.iter().chain(&volume.relays).any(|it| evidence.is_late(*it, Topic::Waits)) {
+        return Some(WAITS_LATE);
+    }
+    let is_late = |it: &ReplicaEvidence| evidence.is_late(it.node, Topic::Spaces);
+    let roomy = volume.voters().filter(|it| !is_late(it) && !it.lacks_space(evidence)).count();
+    let may_lack_space = volume.voters().any(is_late) && roomy * 2 <= volume.voters().count();
+    (volume.is_writable && may_lack_space).then_some(SPACE_LATE)
 }
 
 /// A sentence to append to a verdict on a silent engine, if this node is in a minority. Such a node

@@ -42,11 +42,8 @@ impl Conditions {
     pub(crate) fn of(evidence: &Evidence) -> Self {
         let mut report = Report::new(evidence);
         apply_rules(&mut report);
-        let internal = evidence
-            .volumes
-            .iter()
-            .filter(|it| !it.is_shown)
-            .map(|it| Subject::Volume(it.id.volume()));
+        let internal = evidence.volumes.iter().filter(|it| !it.is_shown);
+        let internal = internal.map(|it| Subject::Volume(it.id.volume()));
         let hung = evidence.is_store_hung.then_some(blind_spots::STORE_HANGS);
         let blind_spot = hung.or_else(|| report.unknown.values().next().copied());
         let mut all = Self {
@@ -60,13 +57,8 @@ impl Conditions {
         // from using the capacity that the other causes concern.
         let is_of_capacity = |cause| !matches!(cause, Cause::Throttled | Cause::Client);
         all.entries.sort_by_cached_key(|Entry { condition: it, .. }| {
-            (
-                Reverse(it.severity),
-                is_of_capacity(it.cause),
-                it.cause,
-                it.node.clone(),
-                it.subject.name.clone(),
-            )
+            let rank = (Reverse(it.severity), is_of_capacity(it.cause), it.cause);
+            (rank, it.node.clone(), it.subject.name.clone())
         });
         // A volume reports each condition once, for the stripe on which it is most severe.
         let mut reported = BTreeSet::new();

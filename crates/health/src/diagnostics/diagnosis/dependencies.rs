@@ -6,9 +6,7 @@ use holdfast_types::waits::Dependency;
 
 pub(super) fn nodes(report: &mut Report<'_>) {
     let evidence = report.evidence;
-    for (&id, node) in
-        evidence.nodes.iter().filter(|(id, _)| evidence.concerns(Component::Node(**id)))
-    {
+    for (&id, node) in evidence.concerned_nodes() {
         for wait in node.vitals.iter().flat_map(|it| &it.overdue) {
             // A store also waits while it is full or has failed, which has its own condition.
             if wait.dependency == Dependency::MetadataStore && node.metadata_fault.is_some() {

@@ -6,9 +6,8 @@ use holdfast_cluster::peer::Subject;
 
 pub(super) fn nodes(report: &mut Report<'_>) {
     let evidence = report.evidence;
-    for (&id, (name, from)) in
-        evidence.duplicate_nodes.iter().filter(|_| evidence.subject_volume().is_none())
-    {
+    let duplicates = evidence.duplicate_nodes.iter();
+    for (&id, (name, from)) in duplicates.filter(|_| evidence.subject_volume().is_none()) {
         let summary = format!(
             "Two machines have the identity of node {name}, because its data directory or its token was copied. \
              The second one is not served."

@@ -6,11 +6,14 @@ use holdfast_api::types::{
     DiskFullness, FillStatus, ReplicaState, Transfer, VolumeBackups, VolumeQos,
 };
 use holdfast_cluster::peer::{
-    HealthHistory, MapCacheSample, ObstacleKind, PathFault, ProbeReport, Subject, Vitals,
+    HealthHistory, MapCacheSample, ObstacleKind, PathFault, ProbeReport, Subject, Topic, Vitals,
     VolumeTrace,
 };
 use holdfast_types::{DriveId, Lsn, NodeId, StripeId, VolumeId};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The subject of a diagnosis.
 #[derive(Clone, Copy, Debug, Default)]
@@ -53,6 +56,8 @@ pub(crate) struct Evidence {
     pub(crate) duplicate_nodes: BTreeMap<NodeId, (String, String)>,
     /// The nodes that were asked for their long waits in vain.
     pub(crate) unknown_waits: Vec<NodeId>,
+    /// What responding nodes have left out of their states, because it took too long.
+    pub(crate) late_topics: BTreeSet<(NodeId, Topic)>,
     /// The volumes that use a backup target.
     pub(crate) backups: Vec<BackupEvidence>,
     /// The names of the volumes and targets whose tasks in the history are of interest.
@@ -79,6 +84,7 @@ pub(crate) struct NodeEvidence {
     pub(crate) path_faults: Vec<PathFault>,
     /// Whether the node votes in the metadata group.
     pub(crate) is_voter: bool,
+    pub(crate) is_tie_breaker: bool,
     /// Why this node did not respond to the node that gathered the evidence.
     pub(crate) down: Option<String>,
     pub(crate) silent_ms: Option<u64>,
@@ -96,6 +102,7 @@ pub(crate) struct NodeEvidence {
 pub(crate) struct DiskEvidence {
     pub(crate) node: NodeId,
     pub(crate) path: String,
+    pub(crate) replicas: usize,
     pub(crate) failure: Option<String>,
     /// Its node has not reported it as open.
     pub(crate) is_unopened: bool,
@@ -218,6 +225,10 @@ impl Evidence {
         self.nodes.get(&node).is_some_and(|node| node.down.is_none())
     }
 
+    pub(crate) fn is_late(&self, node: NodeId, topic: Topic) -> bool {
+        self.late_topics.contains(&(node, topic))
+    }
+
     /// The volume in focus, represented by its stripe with the fewest replicas in sync.
     pub(super) fn subject_volume(&self) -> Option<&StripeEvidence> {
         let first = self.volumes.first().filter(|_| matches!(self.focus, Focus::Volume))?;
@@ -228,6 +239,11 @@ impl Evidence {
     /// Whether a problem at `component` would affect the subject.
     pub(super) fn concerns(&self, component: Component) -> bool {
         self.subject_volume().is_none() || self.volumes.iter().any(|stripe| stripe.uses(component))
+    }
+
+    /// The nodes whose problems would affect the subject.
+    pub(super) fn concerned_nodes(&self) -> impl Iterator<Item = (&NodeId, &NodeEvidence)> {
+        self.nodes.iter().filter(|(id, _)| self.concerns(Component::Node(**id)))
     }
 
     pub(super) fn name(&self, node: NodeId) -> String {

@@ -68,9 +68,7 @@ pub(super) fn cpu(report: &mut Report<'_>) {
              limit or priority of Holdfast. Each shard needs one free core."
         )
     };
-    for &(node, fractions) in
-        all.iter().filter(|(node, _)| evidence.concerns(Component::Node(*node)))
-    {
+    for &(node, fractions) in all.iter().filter(|it| evidence.concerns(Component::Node(it.0))) {
         let peers = all.iter().filter(|(peer, _)| *peer != node).map(|(_, it)| it.slowdown());
         // Without peers, the comparison is with a thread that never waits.
         let peers = lower_median(peers.map(|slowdown| (slowdown * 100.0) as u64)).unwrap_or(100);
@@ -176,7 +174,7 @@ pub(super) fn disks(report: &mut Report<'_>) {
         let (component, name) = (Component::Disk(id), evidence.disk_name(id));
         let Some(disk) = evidence.disks.get(&id) else { continue };
         // A starved shard collects completions late, which looks like a slow disk.
-        let is_explained = report.blames(Component::Node(disk.node), &[Cause::Cpu])
+        let is_explained = report.is_starved(disk.node)
             || report.blames(component, &[Cause::DiskFailed, Cause::SlowDisk]);
         if !evidence.concerns(component) || is_explained {
             continue;
@@ -201,18 +199,12 @@ pub(super) fn disks(report: &mut Report<'_>) {
         let service_us = (own_us as f64 / timing.depth.max(1.0)) as u64;
         let latency = time(timing.latency_us);
         let (severity, summary) = if timing.is_stalled {
-            (
-                Severity::Critical,
-                format!("Disk {name} has stalled: its operations do not complete."),
-            )
+            let summary = format!("Disk {name} has stalled: its operations do not complete.");
+            (Severity::Critical, summary)
         } else if let Some(peers_us) = peers_us.filter(|_| stands_out) {
             let peers = time(peers_us);
-            (
-                Severity::Warning,
-                format!(
-                    "Disk {name} is slow: an operation takes {latency}, and {peers} on other disks."
-                ),
-            )
+            let times = format!("an operation takes {latency}, and {peers} on other disks");
+            (Severity::Warning, format!("Disk {name} is slow: {times}."))
         } else if has_free_cpu
             && service_us >= SLOW_DISK_ALONE_US
             && dominates(evidence, component, own_us)
@@ -223,23 +215,16 @@ pub(super) fn disks(report: &mut Report<'_>) {
             && timing.depth >= 1.0
             && dominates(evidence, component, own_us)
         {
-            (
-                Severity::Info,
-                format!(
-                    "Disk {name} limits the throughput: it is always busy, and an operation takes {latency}."
-                ),
-            )
+            let busy = format!("it is always busy, and an operation takes {latency}");
+            (Severity::Info, format!("Disk {name} limits the throughput: {busy}."))
         } else {
             continue;
         };
-        let node = evidence.name(disk.node);
+        let faster = "For lower latency, use faster disks, or put the write-ahead logs on a faster \
+                      disk (`--wal-disk`).";
         let remedy = match severity {
-            Severity::Info => {
-                "For lower latency, use faster disks, or put the write-ahead logs on \
-                               a faster disk (`--wal-disk`)."
-                    .to_owned()
-            }
-            _ => super::slow_disks::remedy(&node, id),
+            Severity::Info => faster.to_owned(),
+            _ => super::slow_disks::remedy(&evidence.name(disk.node), id),
         };
         let draft = Draft::new(Cause::SlowDisk, severity, component, summary)
             .facts(measurements::disks(evidence))
@@ -327,7 +312,7 @@ pub(super) fn bandwidth(report: &mut Report<'_>, volume: &StripeEvidence) {
         let receiver = evidence.probe(member.node).and_then(CpuFractions::of);
         let component = Component::Node(member.node);
         if receiver.is_none_or(|fractions| fractions.demand() >= 0.5)
-            || report.blames(Component::Node(engine), &[Cause::NetworkPartition])
+            || report.is_partitioned(engine)
             || report.blames(component, &[Cause::SlowNetwork, Cause::NetworkPartition])
             || report.blames(Component::Disk(member.drive), &[Cause::SlowDisk, Cause::DiskFull])
         {

@@ -34,54 +34,44 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (Some(engine), Some(trace)) = (volume.engine, evidence.trace(volume)) else { return };
     let waiting = trace.members.iter().filter(|it| it.log_wait_percent >= LOG_WAIT_PERCENT_MIN);
     let (short, full): (Vec<&MemberTrace>, Vec<&MemberTrace>) = waiting.partition(|member| {
-        evidence
-            .nodes
-            .get(&member.node)
-            .is_some_and(|it| it.short_of_memory.contains(&member.drive))
+        let node = evidence.nodes.get(&member.node);
+        node.is_some_and(|it| it.short_of_memory.contains(&member.drive))
     });
     if let Some(worst) = short.iter().max_by_key(|member| member.log_wait_percent) {
         let nodes = evidence.names(short.iter().map(|member| member.node));
         let summary =
             format!("Writes to volume {name} wait because the write buffers are full on {nodes}.");
-        let draft = Draft::new(
-            Cause::Limit,
-            Severity::Warning,
-            Component::Disk(worst.drive),
-            summary,
-        )
-        .fact("waiting for memory", format!("{} % of the time", worst.log_wait_percent))
-        .facts(measurements::requests(evidence, volume))
-        .remedy(
-            "Clients write faster than the disks store their data. Give the nodes more memory \
+        let component = Component::Disk(worst.drive);
+        let draft = Draft::new(Cause::Limit, Severity::Warning, component, summary)
+            .fact("waiting for memory", format!("{} % of the time", worst.log_wait_percent))
+            .facts(measurements::requests(evidence, volume))
+            .remedy(
+                "Clients write faster than the disks store their data. Give the nodes more memory \
                  for longer bursts. A sustained load needs faster or more disks.",
-        );
+            );
         report.add_for(volume, draft);
     }
-    let blocking = || full.iter();
-    if let Some(worst) = blocking().max_by_key(|member| member.log_wait_percent) {
-        let nodes = evidence.names(blocking().map(|member| member.node));
+    if let Some(worst) = full.iter().max_by_key(|member| member.log_wait_percent) {
+        let nodes = evidence.names(full.iter().map(|member| member.node));
         let summary =
             format!("Writes to volume {name} wait because the write-ahead log is full on {nodes}.");
-        let waits = blocking().map(|member| {
+        let waits = full.iter().map(|member| {
             let label = format!("waiting for the log of {}", evidence.disk_name(member.drive));
             measurement(label, format!("{} % of the time", member.log_wait_percent))
         });
-        let draft = Draft::new(
-            Cause::LogFull,
-            Severity::Warning,
-            Component::Disk(worst.drive),
-            summary,
-        )
-        .facts(waits)
-        .facts(measurements::requests(evidence, volume))
-        .remedy(
-            "Clients write faster than the disks apply their logs. A larger log absorbs longer \
+        let component = Component::Disk(worst.drive);
+        let draft = Draft::new(Cause::LogFull, Severity::Warning, component, summary)
+            .facts(waits)
+            .facts(measurements::requests(evidence, volume))
+            .remedy(
+                "Clients write faster than the disks apply their logs. A larger log absorbs longer \
                  bursts (`--wal-segments`, `--unapplied-mib`). A sustained load needs faster or \
                  more disks.",
-        );
+            );
         report.add_for(volume, draft);
     }
     let component = Component::Node(engine);
+    let limit = (OPS_MAX * volume.id.volume().stripes().len()) as u64;
     let is_stuck = trace.in_flight_min > 0
         && trace.io.requests() == 0
         && trace.io.errors == 0
@@ -92,9 +82,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
             .fact("requests in flight", trace.in_flight_min)
             .remedy("Run `holdfast explain` again. If this persists, read `holdfast events`.");
         report.add_for(volume, draft);
-    } else if trace.in_flight_min >= (OPS_MAX * volume.id.volume().stripes().len()) as u64
-        && !is_stuck
-    {
+    } else if trace.in_flight_min >= limit && !is_stuck {
         let summary =
             format!("Volume {name} has reached its limit of {OPS_MAX} requests in flight.");
         let draft = Draft::new(Cause::Limit, Severity::Warning, component, summary)
@@ -207,11 +195,10 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &StripeEvidence) {
                 .fact(format!("all other volumes on {name}"), load(iops, throughput))
                 .facts(measurements::cpus(evidence))
                 .remedy(format!(
-                    "Move one of the engines with `{move_engine}`, separate \
-                 the replicas with placement tags, or limit it with `{qos}`.",
-                    move_engine =
-                        advice::move_engine(&other, &busiest.shown_id, &busiest.attachment),
-                    qos = advice::qos(&other, &busiest.shown_id)
+                    "Move one of the engines with `{}`, separate the replicas with placement tags, \
+                     or limit it with `{}`.",
+                    advice::move_engine(other, &busiest.shown_id, &busiest.attachment),
+                    advice::qos(other, &busiest.shown_id)
                 ));
         report.add(draft);
     }
@@ -231,11 +218,11 @@ pub(super) fn client(report: &mut Report<'_>, volume: &StripeEvidence) {
     let is_shallow = depth < if report.entries.is_empty() { SHALLOW_DEPTH } else { 0.8 };
     let write_bytes = io.write_bytes.checked_div(io.writes);
     let (severity, summary, remedy) = if io.errors > 0 {
+        let errors = io.errors;
         (
             Severity::Warning,
             format!(
-                "The client's requests fail ({} of them), although the cluster is healthy.",
-                io.errors
+                "The client's requests fail ({errors} of them), although the cluster is healthy."
             ),
             "Check the client's log. A request fails if it writes to a read-only attachment, lies \
              beyond the end of the volume, or is not aligned to its sector size.",

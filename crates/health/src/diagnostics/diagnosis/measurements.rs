@@ -1,7 +1,7 @@
 //! Formats the figures that findings cite and that every explanation lists.
 
 use super::{
-    Component, Conditions, Evidence, Focus, StripeEvidence,
+    Conditions, Evidence, Focus, StripeEvidence,
     latency::{CpuFractions, disk_timings},
     measurement,
 };
@@ -42,8 +42,7 @@ pub(super) fn all(evidence: &Evidence, conditions: &Conditions) -> Vec<Measureme
         all.extend(acknowledgements(evidence, volume));
     }
     all.extend([cpus(evidence), disks(evidence), round_trips(evidence)].concat());
-    let nodes = evidence.nodes.iter().filter(|(id, _)| evidence.concerns(Component::Node(**id)));
-    all.extend(nodes.filter_map(|(_, node)| {
+    all.extend(evidence.concerned_nodes().filter_map(|(_, node)| {
         Some(measurement(format!("{} was not measured", node.name), node.not_probed.as_ref()?))
     }));
     all
@@ -68,10 +67,8 @@ pub(super) fn requests(evidence: &Evidence, volume: &StripeEvidence) -> Vec<Meas
     ];
     let kinds = kinds.into_iter().filter_map(|(label, count, size, total_us)| {
         let latency = time(total_us.checked_div(count)?);
-        Some(measurement(
-            label,
-            format!("{} IOPS, {}/s, {latency} each", rate(count), size::show(rate(size))),
-        ))
+        let (iops, bytes) = (rate(count), size::show(rate(size)));
+        Some(measurement(label, format!("{iops} IOPS, {bytes}/s, {latency} each")))
     });
     let depth = mean_depth(evidence, volume).max(trace.in_flight_min as f64);
     kinds.chain([measurement("requests in flight", format!("{depth:.1}"))]).collect()

@@ -11,11 +11,9 @@ pub(super) fn nodes(report: &mut Report<'_>) {
         let Some(vitals) = node.vitals.as_ref().filter(|it| !it.orphans.is_empty()) else {
             continue;
         };
-        let summary = format!(
-            "Node {} holds volumes that the catalogue does not list: {}.",
-            node.name,
-            vitals.orphans.join(", ")
-        );
+        let (name, orphans) = (&node.name, vitals.orphans.join(", "));
+        let summary =
+            format!("Node {name} holds volumes that the catalogue does not list: {orphans}.");
         let draft = Draft::new(Cause::Orphans, severity, Component::Node(id), summary)
             .category("nodes with unlisted volumes")
             .remedy(

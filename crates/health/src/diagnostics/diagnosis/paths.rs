@@ -20,13 +20,12 @@ pub(super) fn faults(evidence: &Evidence) -> impl Iterator<Item = (NodeId, &Path
 /// Finds links that are cut, work in one direction, or drop large packets.
 pub(super) fn links(report: &mut Report<'_>) {
     let evidence = report.evidence;
-    let is_starved = |node: NodeId| report.blames(Component::Node(node), &[Cause::Cpu]);
     let idle = evidence.idle_nodes.iter();
     let announced = idle.flat_map(|(id, node)| node.path_faults.iter().map(move |it| (*id, it)));
     // Recent faults count towards the blame, because the paths of one node do not fail in step.
     let mut left: Vec<_> = faults(evidence)
         .chain(announced)
-        .filter(|(from, it)| !is_starved(*from) && !is_starved(it.to))
+        .filter(|(from, it)| !report.is_starved(*from) && !report.is_starved(it.to))
         .collect();
     let blamed = common_ends(evidence, left.iter().map(|(from, it)| (*from, it.to)));
     for (node, others) in blamed {
@@ -71,14 +70,20 @@ pub(super) fn links(report: &mut Report<'_>) {
         };
         let draft = Draft::new(Cause::NetworkPartition, severity, component, summary)
             .facts(own.iter().map(|(from, fault)| describe(evidence, *from, fault)))
-            .facts(evidence.stale.as_ref().map(|reason| {
-                measurement(format!("metadata on {}", evidence.name(evidence.me)), reason)
-            }))
+            .facts(stale_metadata(evidence))
             .facts(subject.map(in_sync))
             .facts(waits)
             .remedy(remedy);
         report.add(draft);
     }
+}
+
+/// Why this node has no working metadata group, which a cut can explain.
+pub(super) fn stale_metadata(evidence: &Evidence) -> Option<Measurement> {
+    Some(measurement(
+        format!("metadata on {}", evidence.name(evidence.me)),
+        evidence.stale.as_ref()?,
+    ))
 }
 
 pub(super) fn cut_remedy(name: &str, others: &str) -> String {

@@ -7,15 +7,13 @@ use super::{
     tasks::{has_paused, see_volume},
 };
 use holdfast_api::types::{Cause, DiskFullness, Measurement, ReplicaState, Severity};
-use holdfast_cluster::peer::{ObstacleKind, TaskKind};
+use holdfast_cluster::peer::{ObstacleKind, Subject, TaskKind};
 use holdfast_meta::{Doubt, planner::Refusal};
 use holdfast_types::{NodeId, advice, size};
 
 pub(super) fn in_sync(volume: &StripeEvidence) -> Measurement {
-    measurement(
-        "replicas in sync",
-        format!("{} ({} desired)", volume.in_sync(), volume.replicas_wanted),
-    )
+    let (have, wanted) = (volume.in_sync(), volume.replicas_wanted);
+    measurement("replicas in sync", format!("{have} ({wanted} desired)"))
 }
 
 impl StripeEvidence {
@@ -38,9 +36,12 @@ impl StripeEvidence {
         self.is_writable && (1..self.min_replicas).contains(&self.in_sync())
     }
 
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &ReplicaEvidence> {
+        self.replicas.iter().filter(|replica| replica.voter)
+    }
+
     fn lacks_quorum(&self) -> bool {
-        let voters = || self.replicas.iter().filter(|replica| replica.voter);
-        voters().filter(|replica| replica.is_available()).count() * 2 < voters().count()
+        self.voters().filter(|replica| replica.is_available()).count() * 2 < self.voters().count()
     }
 
     /// The nodes and disks of the replicas that are not in sync.
@@ -69,7 +70,7 @@ impl ReplicaEvidence {
         [Component::Node(self.node), Component::Disk(self.drive)]
     }
 
-    fn lacks_space(&self, evidence: &Evidence) -> bool {
+    pub(super) fn lacks_space(&self, evidence: &Evidence) -> bool {
         let available = evidence.disks.get(&self.drive).and_then(|disk| disk.available_bytes);
         self.is_part_full || available.is_some_and(|bytes| bytes < FULL_BELOW_BYTES)
     }
@@ -81,6 +82,12 @@ impl ReplicaEvidence {
     }
 }
 
+/// A critical condition of a volume that blames no single component.
+#[track_caller]
+fn critical(cause: Cause, summary: String) -> Draft {
+    Draft::new(cause, Severity::Critical, Component::Cluster, summary)
+}
+
 /// Finds why a volume is not served, or lacks replicas.
 pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (evidence, name) = (report.evidence, &volume.name);
@@ -88,90 +95,46 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         return missing_stripes(report, volume);
     }
     let lacks_key = key(report, volume);
-    let voters = || volume.replicas.iter().filter(|replica| replica.voter);
+    let recover = advice::recover(name);
     let diverged = || volume.replicas.iter().filter(|it| it.doubt == Some(Doubt::Diverged));
     if diverged().next().is_some() {
         let summary =
             format!("Volume {name} cannot be served, because its replicas have diverged.");
-        let draft =
-            Draft::new(Cause::ReplicaQuorum, Severity::Critical, Component::Cluster, summary)
-                .fact(
-                    "acknowledged writes that the others lack",
-                    evidence.names(diverged().map(|it| it.node)),
-                )
-                .remedy(format!(
-                    "The volume has continued from a machine or a disk that was rolled back. Run \
-                 `{recover}`, and choose the history to keep.",
-                    recover = advice::recover(&name)
-                ));
+        let nodes = evidence.names(diverged().map(|it| it.node));
+        let draft = critical(Cause::ReplicaQuorum, summary)
+            .fact("acknowledged writes that the others lack", nodes)
+            .remedy(format!(
+                "The volume has continued from a machine or a disk that was rolled back. Run \
+                 `{recover}`, and choose the history to keep."
+            ));
         return report.add_for(volume, draft);
     }
     let lacks_quorum = volume.lacks_quorum();
     if lacks_quorum {
         let summary = format!("Volume {name} has too few replicas available to serve I/O.");
-        let draft =
-            Draft::new(Cause::ReplicaQuorum, Severity::Critical, Component::Cluster, summary)
-                .follows(report.failure_at(volume.suspects()))
-                .facts(voters().map(|replica| replica_state(evidence, replica)))
-                .remedy(format!(
-                    "Bring back the nodes or disks of the unavailable replicas, and I/O resumes by \
-                 itself. If they are permanently lost, `{recover}` shows what \
-                 can be recovered.",
-                    recover = advice::recover(&name)
-                ));
+        let draft = critical(Cause::ReplicaQuorum, summary)
+            .follows(report.failure_at(volume.suspects()))
+            .facts(volume.voters().map(|replica| replica_state(evidence, replica)))
+            .remedy(format!(
+                "Bring back the nodes or disks of the unavailable replicas, and I/O resumes by \
+                 itself. If they are permanently lost, `{recover}` shows what can be recovered."
+            ));
         report.add_for(volume, draft);
     } else {
         copies(report, volume);
     }
     space(report, volume);
-    if let Some((engine, state)) =
-        volume.engine.zip(volume.not_serving.as_ref()).filter(|_| !lacks_key)
-    {
-        let node = evidence.name(engine);
-        let attach = advice::take_over(&name, &volume.shown_id, &volume.attachment);
-        let (summary, remedy) = match evidence.is_up(engine) {
-            false if report.blames(Component::Node(engine), &[Cause::NetworkPartition]) => (
-                format!(
-                    "Volume {name} is attached to {node}, which is running but does not respond, \
-                     so it is unknown whether the volume is being served."
-                ),
-                format!(
-                    "Repair the network of {node}. Run `{attach}` only if the clients on {node} \
-                     hang, because it disconnects them."
-                ),
-            ),
-            false => (
-                format!(
-                    "Volume {name} is attached to {node}, which does not respond.{}",
-                    blind_spots::caveat(evidence)
-                ),
-                format!("Bring {node} back, or run `{attach}`."),
-            ),
-            true => (
-                format!("Volume {name} is attached to {node}, but is not being served."),
-                format!("If this persists, read `holdfast events` and the log of {node}."),
-            ),
-        };
-        let draft =
-            Draft::new(Cause::NotServing, Severity::Critical, Component::Node(engine), summary);
-        let suspects = volume.suspects().filter(|_| lacks_quorum);
-        let draft =
-            draft.follows(report.failure_at([Component::Node(engine)].into_iter().chain(suspects)));
-        report.add_for(volume, draft.symptom(lacks_quorum).fact("state", state).remedy(remedy));
+    if !lacks_key {
+        not_serving(report, volume);
     }
     if volume.awaits_revert {
         let summary = format!("Volume {name} cannot be attached until it has been reverted.");
+        let is_stuck = lacks_quorum || has_paused(evidence, volume.id.volume(), TaskKind::Snapshot);
+        let wait = "Wait for the revert to finish; `holdfast events` reports it.";
         let draft = Draft::new(Cause::Snapshot, Severity::Info, Component::Cluster, summary)
             .category("volumes that are being reverted")
             .facts([in_sync(volume)])
-            .remedy(
-                match lacks_quorum || has_paused(evidence, volume.id.volume(), TaskKind::Snapshot) {
-                    true => see_volume(name),
-                    false => {
-                        "Wait for the revert to finish; `holdfast events` reports it.".to_owned()
-                    }
-                },
-            );
+            .remedy(if is_stuck { see_volume(name) } else { wait.to_owned() });
         report.add_for(volume, draft);
     }
     if volume.in_sync() < volume.replicas_wanted {
@@ -181,13 +144,46 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     }
 }
 
+/// Reports an attached volume whose engine does not answer requests.
+fn not_serving(report: &mut Report<'_>, volume: &StripeEvidence) {
+    let (Some(engine), Some(state)) = (volume.engine, &volume.not_serving) else { return };
+    let (evidence, name, component) = (report.evidence, &volume.name, Component::Node(engine));
+    let (node, caveat) = (evidence.name(engine), blind_spots::caveat(evidence));
+    let attach = advice::take_over(name, &volume.shown_id, &volume.attachment);
+    let (summary, remedy) = match evidence.is_up(engine) {
+        false if report.is_partitioned(engine) => (
+            format!(
+                "Volume {name} is attached to {node}, which is running but does not respond, so it \
+                 is unknown whether the volume is being served."
+            ),
+            format!(
+                "Repair the network of {node}. Run `{attach}` only if the clients on {node} hang, \
+                 because it disconnects them."
+            ),
+        ),
+        false => (
+            format!("Volume {name} is attached to {node}, which does not respond.{caveat}"),
+            format!("Bring {node} back, or run `{attach}`."),
+        ),
+        true => (
+            format!("Volume {name} is attached to {node}, but is not being served."),
+            format!("If this persists, read `holdfast events` and the log of {node}."),
+        ),
+    };
+    let suspects = volume.suspects().filter(|_| volume.lacks_quorum());
+    let draft = Draft::new(Cause::NotServing, Severity::Critical, component, summary)
+        .follows(report.failure_at([component].into_iter().chain(suspects)));
+    report
+        .add_for(volume, draft.symptom(volume.lacks_quorum()).fact("state", state).remedy(remedy));
+}
+
 /// Reports a volume that has fewer replicas in sync than its minimum, or only one.
 fn copies(report: &mut Report<'_>, volume: &StripeEvidence) {
     let StripeEvidence { name, min_replicas: minimum, .. } = volume;
     let restore = "Bring back the other replicas, free space on their disks, or add a node for a \
                    new one.";
     let (cause, summary, remedy) = if volume.is_below_minimum() {
-        let have = volume.in_sync();
+        let lower = advice::resume_writes(name, &volume.in_sync(), &volume.shown_id, minimum);
         (
             Cause::ReplicaQuorum,
             format!(
@@ -195,8 +191,7 @@ fn copies(report: &mut Report<'_>, volume: &StripeEvidence) {
             ),
             format!(
                 "{restore} Writes then resume. To accept the risk of fewer copies instead, run \
-                 `{set_minimum}`.",
-                set_minimum = advice::resume_writes(&name, &have, &volume.shown_id, minimum)
+                 `{lower}`."
             ),
         )
     } else if volume.runs_on_one_copy() {
@@ -208,31 +203,26 @@ fn copies(report: &mut Report<'_>, volume: &StripeEvidence) {
     } else {
         return;
     };
-    let draft = Draft::new(cause, Severity::Critical, Component::Cluster, summary)
-        .follows(report.failure_at(volume.suspects()));
+    let draft = critical(cause, summary).follows(report.failure_at(volume.suspects()));
     report.add_for(volume, draft.facts([in_sync(volume)]).remedy(remedy));
 }
 
 /// Reports a volume whose writes cannot reach a majority of its voters for lack of space.
 fn space(report: &mut Report<'_>, volume: &StripeEvidence) {
     let evidence = report.evidence;
-    let voters = || volume.replicas.iter().filter(|replica| replica.voter);
     let lacks_space = |it: &ReplicaEvidence| {
-        let shortfall = (
-            holdfast_cluster::peer::Subject::Disk(it.drive),
-            holdfast_cluster::peer::TaskKind::Reservation,
-        );
+        let shortfall = (Subject::Disk(it.drive), TaskKind::Reservation);
         it.lacks_space(evidence)
             && (!volume.is_reserved || evidence.history.tasks.contains_key(&shortfall))
     };
-    let full = || voters().filter(|it| lacks_space(it));
-    let usable = voters().filter(|it| it.is_available() && !lacks_space(it)).count();
-    if !volume.is_writable || full().next().is_none() || usable * 2 > voters().count() {
+    let full = || volume.voters().filter(|it| lacks_space(it));
+    let usable = volume.voters().filter(|it| it.is_available() && !lacks_space(it)).count();
+    if !volume.is_writable || full().next().is_none() || usable * 2 > volume.voters().count() {
         return;
     }
     let summary =
         format!("Volume {} has no space for new data, so writes fail or wait.", volume.name);
-    let draft = Draft::new(Cause::NoSpace, Severity::Critical, Component::Cluster, summary)
+    let draft = critical(Cause::NoSpace, summary)
         .category("volumes without space")
         .follows(report.failure_at(full().flat_map(ReplicaEvidence::components)))
         .fact("nodes with a full disk", evidence.names(full().map(|replica| replica.node)))
@@ -242,10 +232,8 @@ fn space(report: &mut Report<'_>, volume: &StripeEvidence) {
 
 fn replica_state(evidence: &Evidence, replica: &ReplicaEvidence) -> Measurement {
     let role = if replica.voter { "" } else { " (learner)" };
-    measurement(
-        format!("replica on {}", evidence.name(replica.node)),
-        format!("{}{role}", replica.state),
-    )
+    let node = evidence.name(replica.node);
+    measurement(format!("replica on {node}"), format!("{}{role}", replica.state))
 }
 
 /// Returns whether a missing key keeps the volume from being served.
@@ -260,10 +248,8 @@ fn key(report: &mut Report<'_>, volume: &StripeEvidence) -> bool {
     }
     let Some((first, _)) = failed.first() else { return false };
     let blocks = failed.len() >= volume.keys.len();
-    let (severity, component) = (
-        if blocks { Severity::Critical } else { Severity::Warning },
-        if failed.len() == 1 { Component::Node(*first) } else { Component::Cluster },
-    );
+    let severity = if blocks { Severity::Critical } else { Severity::Warning };
+    let component = if failed.len() == 1 { Component::Node(*first) } else { Component::Cluster };
     let nodes = evidence.names(failed.iter().map(|(node, _)| *node));
     let summary =
         format!("Volume {name} cannot be served on {nodes}, where its key is unavailable.");
@@ -283,14 +269,11 @@ fn key(report: &mut Report<'_>, volume: &StripeEvidence) -> bool {
 
 /// Reports a replica that is not in sync, as a symptom if the cause has already been found.
 fn out_of_sync(report: &mut Report<'_>, volume: &StripeEvidence, replica: &ReplicaEvidence) {
-    let (evidence, name, node) =
-        (report.evidence, &volume.name, report.evidence.name(replica.node));
-    let component = Component::Node(replica.node);
+    let (evidence, name) = (report.evidence, &volume.name);
+    let (component, node) = (Component::Node(replica.node), evidence.name(replica.node));
     let of_node = [Cause::NodeDown, Cause::NetworkPartition, Cause::SlowNetwork, Cause::Cpu];
     let of_disk = [Cause::DiskFailed, Cause::DiskFull, Cause::SlowDisk];
-    let engine_is_cut_off = volume
-        .engine
-        .is_some_and(|engine| report.blames(Component::Node(engine), &[Cause::NetworkPartition]));
+    let engine_is_cut_off = volume.engine.is_some_and(|node| report.is_partitioned(node));
     let is_explained = report.blames(component, &of_node)
         || report.blames(Component::Disk(replica.drive), &of_disk)
         || (engine_is_cut_off && replica.state == ReplicaState::Down);
@@ -312,21 +295,16 @@ fn out_of_sync(report: &mut Report<'_>, volume: &StripeEvidence, replica: &Repli
             "No action is needed. The rebuild shares disks and the network with clients, so I/O may \
              be slower until it ends. `holdfast top` shows its progress."
         };
-        let mut draft = Draft::new(Cause::Rebuild, severity, component, summary)
+        let progress = rebuild.map(|it| it.progress);
+        let rate =
+            progress.map(|it| format!("{} % at {}/s", it.percent, size::show(it.bytes_per_s)));
+        let left = progress.and_then(|it| it.left_s).map(|s| time(s.saturating_mul(1_000_000)));
+        Draft::new(Cause::Rebuild, severity, component, summary)
             .symptom(is_explained && rebuild.is_none())
-            .remedy(remedy);
-        if let Some(rebuild) = rebuild {
-            let progress = rebuild.progress;
-            let left = progress.left_s.map(|s| time(s.saturating_mul(1_000_000)));
-            draft = draft
-                .facts(rebuild.source.map(|source| measurement("source", evidence.name(source))))
-                .fact(
-                    "progress",
-                    format!("{} % at {}/s", progress.percent, size::show(progress.bytes_per_s)),
-                )
-                .facts(left.map(|left| measurement("time left", left)));
-        }
-        draft
+            .optional_fact("source", rebuild.and_then(|it| Some(evidence.name(it.source?))))
+            .optional_fact("progress", rate)
+            .optional_fact("time left", left)
+            .remedy(remedy)
     } else if replica.state == ReplicaState::Slow {
         let summary =
             format!("The replica of volume {name} on {node} cannot keep up with the writes.");
@@ -362,9 +340,7 @@ fn stoppage(
         let remedy = "Make the volume available again. The rebuild then continues by itself.";
         return Some(("waits until an engine serves the volume", remedy.to_owned()));
     }
-    if replica.state == ReplicaState::Creating
-        && report.blames(Component::Node(replica.node), &[Cause::NetworkPartition])
-    {
+    if replica.state == ReplicaState::Creating && report.is_partitioned(replica.node) {
         let remedy = "Repair the network of its node, which `holdfast status` describes.";
         return Some(("waits for a working network", remedy.to_owned()));
     }
@@ -441,43 +417,32 @@ fn placement(report: &mut Report<'_>, volume: &StripeEvidence) {
     if volume.replicas.len() >= volume.replicas_wanted || awaits_quorum {
         return;
     }
-    let (name, have) = (&volume.name, volume.replicas.len());
+    let (name, have, wanted) = (&volume.name, volume.replicas.len(), volume.replicas_wanted);
+    let severity = volume.severity_of_missing_replica();
     if let (None, Some((node, state))) = (lasting, &volume.waiting_maintenance) {
         let (component, node) = (Component::Node(*node), report.evidence.name(*node));
         let summary = format!(
-            "Volume {name} has {have} of {} replicas, and waits for its maintenance engine on {node}.",
-            volume.replicas_wanted
+            "Volume {name} has {have} of {wanted} replicas, and waits for its maintenance engine on {node}."
         );
-        let suspects = [component].into_iter().chain(volume.suspects());
-        let draft =
-            Draft::new(Cause::Replica, volume.severity_of_missing_replica(), component, summary)
-                .follows(report.failure_at(suspects))
-                .facts([in_sync(volume)])
-                .fact("state of the engine", state)
-                .remedy(format!(
-                    "The engine needs a majority of the replicas. If this persists, repair the \
-                     faults that `holdfast status` names, or read the log of {node}."
-                ));
+        let draft = Draft::new(Cause::Replica, severity, component, summary)
+            .follows(report.failure_at([component].into_iter().chain(volume.suspects())))
+            .facts([in_sync(volume)])
+            .fact("state of the engine", state)
+            .remedy(format!(
+                "The engine needs a majority of the replicas. If this persists, repair the faults \
+                 that `holdfast status` names, or read the log of {node}."
+            ));
         return report.add_for(volume, draft);
     }
     let summary = format!(
-        "Volume {name} has {have} of {} replicas, and no disk has taken another one.",
-        volume.replicas_wanted
+        "Volume {name} has {have} of {wanted} replicas, and no disk has taken another one."
     );
-    let draft = Draft::new(
-        Cause::Placement,
-        volume.severity_of_missing_replica(),
-        Component::Cluster,
-        summary,
-    )
-    .facts([in_sync(volume)])
-    .facts(refusals(report.evidence, volume))
-    .remedy(format!(
-        "{}. `{show_volume}` lists the volume's placement rules.",
-        problem.map_or("If this persists, add a node or a disk (`holdfast disk add`)", |it| it
-            .remedy()),
-        show_volume = advice::show_volume(&name)
-    ));
+    let add_disk = "If this persists, add a node or a disk (`holdfast disk add`)";
+    let (first, show) = (problem.map_or(add_disk, |it| it.remedy()), advice::show_volume(name));
+    let draft = Draft::new(Cause::Placement, severity, Component::Cluster, summary)
+        .facts([in_sync(volume)])
+        .facts(refusals(report.evidence, volume))
+        .remedy(format!("{first}. `{show}` lists the volume's placement rules."));
     report.add_for(volume, draft);
 }
 
@@ -485,10 +450,8 @@ fn placement(report: &mut Report<'_>, volume: &StripeEvidence) {
 fn refusals(evidence: &Evidence, volume: &StripeEvidence) -> Vec<Measurement> {
     const DISKS_MAX: usize = 4;
     let Some(problem) = &volume.placement_problem else { return Vec::new() };
-    let disks = problem
-        .drives
-        .iter()
-        .filter(|it| it.1 != Refusal::SameNode && evidence.disks.contains_key(&it.0));
+    let known = problem.drives.iter().filter(|it| evidence.disks.contains_key(&it.0));
+    let disks = known.filter(|it| it.1 != Refusal::SameNode);
     let disks =
         disks.map(|(id, why)| measurement(format!("disk {}", evidence.disk_name(*id)), why));
     [measurement("reason", problem)].into_iter().chain(disks.take(DISKS_MAX)).collect()
@@ -500,9 +463,6 @@ fn missing_stripes(report: &mut Report<'_>, volume: &StripeEvidence) {
     let summary = format!("Volume {name} cannot be served, because a part of its data is missing.");
     let remedy = "Start the nodes or add the disks that held those stripes, and run `holdfast volume \
                   adopt`. If they are permanently lost, delete the volume and restore a backup.";
-    let draft = Draft::new(Cause::ReplicaQuorum, Severity::Critical, Component::Cluster, summary);
-    report.add_for(
-        volume,
-        draft.fact("stripes without any replica", indexes.join(", ")).remedy(remedy),
-    );
+    let draft = critical(Cause::ReplicaQuorum, summary).remedy(remedy);
+    report.add_for(volume, draft.fact("stripes without any replica", indexes.join(", ")));
 }

@@ -65,6 +65,10 @@ impl Draft {
         self.facts([measurement(label, value)])
     }
 
+    pub(super) fn optional_fact(self, label: &str, value: Option<impl ToString>) -> Self {
+        self.facts(value.map(|value| measurement(label, value)))
+    }
+
     pub(super) fn facts(mut self, facts: impl IntoIterator<Item = Measurement>) -> Self {
         self.condition.evidence.extend(facts);
         self
@@ -190,6 +194,14 @@ impl<'a> Report<'a> {
     /// Whether a problem with one of `causes` has been found at `component`.
     pub(super) fn blames(&self, component: Component, causes: &[Cause]) -> bool {
         causes.iter().any(|cause| self.problems.contains(&(component, *cause)))
+    }
+
+    pub(super) fn is_partitioned(&self, node: NodeId) -> bool {
+        self.blames(Component::Node(node), &[Cause::NetworkPartition])
+    }
+
+    pub(super) fn is_starved(&self, node: NodeId) -> bool {
+        self.blames(Component::Node(node), &[Cause::Cpu])
     }
 
     /// The first failure that has been found at one of `components`.

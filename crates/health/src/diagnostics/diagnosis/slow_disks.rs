@@ -22,7 +22,7 @@ pub(super) fn disks(report: &mut Report<'_>) {
             continue;
         };
         let component = Component::Disk(id);
-        let is_explained = report.blames(Component::Node(disk.node), &[Cause::Cpu])
+        let is_explained = report.is_starved(disk.node)
             || report.blames(component, &[Cause::DiskFailed, Cause::SlowDisk]);
         let peers = || all.iter().filter(|(peer, _)| *peer != id).map(|(_, pace)| pace);
         let usual_us = pace.usual_us.or_else(|| peers().filter_map(|it| it.usual_us).max());

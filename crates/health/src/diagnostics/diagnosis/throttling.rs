@@ -1,8 +1,6 @@
 //! Rules for volumes that wait for their limits, their share of a disk or the disks of one zone.
 
-use super::{
-    Component, Draft, Report, StripeEvidence, latency::DiskTiming, measurement, measurements,
-};
+use super::{Component, Draft, Report, StripeEvidence, latency::DiskTiming, measurements};
 use holdfast_api::types::{Cause, ReplicaState, Severity, VolumeQos};
 use holdfast_engine::core::{LIGHT_READ_DEPTH, OVERFLOW_GAIN_MS};
 use holdfast_types::{advice, size};
@@ -21,12 +19,10 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         return;
     }
     let (summary, remedy) = if limit >= disk_share {
+        let qos = advice::qos(name, &volume.shown_id);
         (
             format!("Volume {name} is throttled by its limits."),
-            format!(
-                "To allow more, raise the limits with `{qos}`.",
-                qos = advice::qos(&name, &volume.shown_id)
-            ),
+            format!("To allow more, raise the limits with `{qos}`."),
         )
     } else if volume.replicas.iter().any(|replica| replica.is_rebuilding()) {
         (
@@ -47,12 +43,9 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     let VolumeQos { max_iops, max_bytes_per_s, weight, .. } = volume.qos;
     let draft = Draft::new(Cause::Throttled, Severity::Info, Component::Cluster, summary)
         .fact("requests waiting", format!("{} % of the time", limit.max(disk_share)))
-        .facts(max_iops.map(|it| measurement("IOPS limit", it)))
-        .facts(
-            max_bytes_per_s
-                .map(|it| measurement("bandwidth limit", format!("{}/s", size::show(it)))),
-        )
-        .facts(weight.map(|it| measurement("weight", it)))
+        .optional_fact("IOPS limit", max_iops)
+        .optional_fact("bandwidth limit", max_bytes_per_s.map(|it| format!("{}/s", size::show(it))))
+        .optional_fact("weight", weight)
         .facts(measurements::requests(evidence, volume))
         .remedy(remedy);
     report.add_for(volume, draft);

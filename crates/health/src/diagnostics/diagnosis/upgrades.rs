@@ -30,16 +30,14 @@ pub(super) fn changes(report: &mut Report<'_>) {
         let (category, summary, remedy) = match change {
             UpgradeChange::Minimum { copies, minimum } if copies == minimum => {
                 let earlier = minimum / 2 + 1;
+                let lower = advice::set_minimum(name, &earlier, id, minimum);
                 (
                     "minimums that are stricter than in release 0.6".to_owned(),
                     format!(
                         "The minimum of volume {name} makes each write wait for {minimum} copies, \
                          as in release 0.7. Earlier releases waited for {earlier}."
                     ),
-                    format!(
-                        "To write with {earlier}, run `{set_minimum}`.",
-                        set_minimum = advice::set_minimum(&name, &earlier, id, minimum)
-                    ),
+                    format!("To write with {earlier}, run `{lower}`."),
                 )
             }
             UpgradeChange::Minimum { copies, minimum } => (

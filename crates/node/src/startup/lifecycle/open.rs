@@ -110,16 +110,13 @@ impl RunningNode {
         let backups = Backups::new(cluster.clone(), security.clone());
         let portals = Arc::new(Portals::new(advertised.iscsi, advertised.nvme));
         let context = NodeContext::new(NodeHandles {
-            health: Arc::new(HealthContext {
-                cluster: cluster.clone(),
-                security: security.clone(),
-                backups: backups.clone(),
-                disks: inventory.clone(),
-                portals: portals.clone(),
-                diagnostics: Diagnostics::new(inventory.clone(), connections.clone(), config),
-                metrics: Default::default(),
-                shared: Default::default(),
-            }),
+            health: Arc::new(HealthContext::new(
+                cluster.clone(),
+                security.clone(),
+                backups.clone(),
+                portals.clone(),
+                Diagnostics::new(inventory.clone(), connections.clone(), config),
+            )),
             backups,
             cluster,
             security,

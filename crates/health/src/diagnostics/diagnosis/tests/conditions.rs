@@ -3,7 +3,7 @@
 use super::*;
 use crate::diagnostics::history::{Tasks, advance};
 use HealthState::{Degraded, Healthy, InDanger, Rebuilding};
-use holdfast_cluster::peer::{Subject, Task, TaskKind, Vitals};
+use holdfast_cluster::peer::{Subject, Task, TaskKind, Topic, Vitals};
 use std::time::Duration;
 
 /// Evidence without probes, as `holdfast status` collects it.
@@ -246,4 +246,67 @@ fn a_partition_explains_a_replica_that_is_not_created() {
     (1..=2).for_each(|from| super::paths::fail(&mut evidence, from, 3, true).is_lasting = true);
     let found = Conditions::of(&evidence).health(DB);
     assert!(found.state == Degraded && found.reason.contains("network"), "{found:?}");
+}
+
+#[test]
+fn the_remedy_for_a_tie_breaker_speaks_of_replicas_only_if_it_has_some() {
+    for replicas in [0, 1] {
+        let mut evidence = unprobed();
+        evidence.nodes.get_mut(&node(3)).unwrap().is_tie_breaker = true;
+        evidence.disks.get_mut(&disk(3)).unwrap().replicas = replicas;
+        silence(&mut evidence, 3);
+        let found = Conditions::of(&evidence);
+        let remedy = &found.iter().find(|it| it.cause == NodeDown).unwrap().remedy;
+        assert_eq!(remedy.contains("replicas"), replicas > 0, "{remedy}");
+        assert_eq!(remedy.contains("--role tie-breaker"), replicas == 0, "{remedy}");
+    }
+}
+
+#[test]
+fn the_replicas_of_a_tie_breaker_are_reported_until_they_are_drained() {
+    let mut evidence = unprobed();
+    evidence.disks.get_mut(&disk(3)).unwrap().replicas = 1;
+    assert_problems(&evidence, &[]);
+    evidence.nodes.get_mut(&node(3)).unwrap().is_tie_breaker = true;
+    let explanation = assert_problems(&evidence, &[(Placement, "node3")]);
+    assert!(explanation.findings[0].remedy.contains("holdfast disk drain"));
+    assert_eq!(Conditions::of(&evidence).state(DB), Healthy);
+    evidence.drains.insert(Subject::Disk(disk(3)), DrainEvidence::default());
+    assert_problems(&evidence, &[]);
+}
+
+#[test]
+fn a_volume_is_not_called_healthy_if_that_rests_on_a_late_topic() {
+    for (topic, nodes, third, state) in [
+        (Topic::Waits, &[1][..], "streaming", HealthState::Unknown),
+        (Topic::Waits, &[2], "streaming", Healthy),
+        (Topic::Waits, &[1], "down", Degraded),
+        (Topic::Spaces, &[1], "streaming", Healthy),
+        (Topic::Spaces, &[1, 2], "streaming", HealthState::Unknown),
+    ] {
+        let mut evidence = unprobed();
+        set_replica(&mut evidence, 3, third);
+        evidence.late_topics.extend(nodes.iter().map(|number| (node(*number), topic)));
+        assert_eq!(Conditions::of(&evidence).state(DB), state, "{topic:?} {nodes:?}");
+    }
+}
+
+#[test]
+fn late_vitals_neither_stall_a_disk_nor_resolve_its_condition() {
+    let mut evidence = unprobed();
+    for (is_late, is_busy, event) in [
+        (false, true, None),
+        (true, false, None),
+        (false, true, Some("Disk /d on node2 has stalled")),
+        (true, false, None),
+        (false, false, Some("resolved")),
+    ] {
+        evidence.now_ms += 20_000;
+        evidence.late_topics = is_late.then_some((node(2), Topic::Vitals)).into_iter().collect();
+        let task = ((Subject::Disk(disk(2)), TaskKind::DiskIo), Task::default());
+        let tasks = is_busy.then_some(task).into_iter().collect();
+        let (_, events) = advance(&mut evidence, tasks, Duration::from_secs(20));
+        assert_eq!(events.len(), usize::from(event.is_some()), "{events:?}");
+        assert!(event.is_none_or(|it| events[0].starts_with(it)), "{events:?}");
+    }
 }
