@@ -56,7 +56,14 @@ impl Planner {
             if !moves.is_empty() && self.without(at, from, has_room) {
                 continue;
             }
-            let best = self.without(at, from, |it, _| it.offers(at).min().filter(|_| may_move));
+            let best = self.without(at, from, |it, _| {
+                // Without a fill limit, the hard rules admit a drive that cannot hold the replica's data.
+                let holds = |part| {
+                    it.part_space(part)
+                        .is_none_or(|space| space.free_bytes > it.needed_bytes(at, part))
+                };
+                it.offers(at).filter(|offer| may_move && holds(offer.part)).min()
+            });
             let refusals = vec![(from.drive, refusal)];
             let best = best.ok_or(Blocked { places: Vec::new(), refusals })?;
             moves.push(self.relocate(at, from, best.part, MoveReason::Capacity));
