@@ -6,32 +6,34 @@ use crate::{
 };
 use holdfast_api::types::{Capacity, CapacityQuery, ErrorBody, VolumePatch};
 use holdfast_cluster::{Cluster, volume_settings::resolve};
-use holdfast_meta::{MEMBERS_MAX, VolumeSettings, placement::PlacementRequest};
+use holdfast_meta::{VolumeSettings, placement::PlacementRequest};
 
 pub async fn show(cluster: &Cluster, asked: CapacityQuery) -> Result<Capacity, ErrorBody> {
     let words = asked.tags.iter().flat_map(|it| it.split(',')).filter(|it| !it.is_empty());
     let patch = VolumePatch {
         replicas: asked.replicas,
+        min_replicas: asked.min_replicas,
         tags: Some(words.map(str::to_owned).collect()),
         zones: asked.zones,
         ..VolumePatch::default()
     };
     let defaults =
         VolumeSettings::new(default_replicas::wanted(cluster, &cluster.catalogue()), None);
-    let VolumeSettings { replicas, rules, .. } =
-        resolve(&patch, &defaults).map_err(|it| Refusal::from(it).answer(cluster))?;
+    let settings = resolve(&patch, &defaults).map_err(|it| Refusal::from(it).answer(cluster))?;
+    settings.check().map_err(|it| Refusal::from(it).answer(cluster))?;
+    let VolumeSettings { replicas, rules, .. } = settings;
     let (stripes, reserve) = (asked.stripes.unwrap_or(1), asked.reserve == Some(true));
     check_stripes(stripes).map_err(|it| it.answer(cluster))?;
-    if !(1..=MEMBERS_MAX).contains(&replicas.into()) {
-        return Err(Refusal::Replicas.answer(cluster));
-    }
     let mut facts = Box::pin(room::observe(cluster, &[], false)).await;
     if reserve {
         facts.reservable = cluster.reservable_now().await;
     }
     let nodes = facts.catalogue.replica_node_count();
-    let fewest =
-        default_replicas::degraded(replicas, asked.min_replicas.unwrap_or(1), nodes, |_| false);
+    let least = asked.min_replicas.or(asked.replicas).unwrap_or(1);
+    let fewest = match asked.min_replicas {
+        Some(_) => default_replicas::degraded(replicas, least, nodes, |_| false),
+        None => least,
+    };
     let request = PlacementRequest { replicas, size_bytes: 0, rules: &rules };
     let found = facts.room().capacity((request, fewest), stripes, reserve);
     let is_bounded = reserve || facts.catalogue.overcommit_percent().is_some();

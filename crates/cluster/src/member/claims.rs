@@ -28,6 +28,10 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
 const TRASH_WAIT_MAX: Duration = Duration::from_secs(20);
 /// No drive can meet a claim of this size, so it only answers with what it has.
 const PROBE_BYTES: u64 = 1 << 56;
+/// The most that the store of one part keeps for checkpoints and catch-ups.
+const KEPT_BYTES_MAX: u64 = 64 << 20;
+/// The most that a part has allocated ahead of its needs when its drive is full.
+const SPARE_BYTES_MAX: u64 = 3 * holdfast_io::EXTENT_BYTES;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The claims that one change has made. They end by themselves when it takes effect.
@@ -157,13 +161,16 @@ impl Cluster {
         balances(&self.catalogue(), &probes.send(self, ReservedQuery::Claim).await)
     }
 
-    /// Like [`Self::reservable`], for callers that poll all drives. It leaves their logs alone.
+    /// What each drive can be sure to reserve, for callers that poll all drives. It leaves their logs alone.
     pub async fn reservable_now(&self) -> BTreeMap<DriveId, i128> {
         if self.meta.feature_level() < FeatureLevel::V9 {
             return BTreeMap::new();
         }
-        let probes = Claims::probes(&self.catalogue(), &[], |_| true);
-        balances(&self.catalogue(), &probes.send(self, ReservedQuery::Assess).await)
+        let catalogue = self.catalogue();
+        let states =
+            Claims::probes(&catalogue, &[], |_| true).send(self, ReservedQuery::Assess).await;
+        let sure = |(drive, left)| (drive, left - i128::from(overhead_bytes(&catalogue, drive)));
+        balances(&catalogue, &states).into_iter().map(sure).collect()
     }
 
     async fn await_claims(&self, volume: &Volume, claims: &Claims) -> Result<(), String> {
@@ -227,9 +234,10 @@ impl Cluster {
             |drive| short.iter().any(|it| it.drive == drive),
             spared,
         );
-        short
-            .iter()
-            .all(|it| reservable_share(*trash.get(&it.drive).unwrap_or(&0)) >= it.missing_bytes)
+        short.iter().all(|it| {
+            let gained = reservable_share(*trash.get(&it.drive).unwrap_or(&0));
+            gained >= it.missing_bytes + overhead_bytes(&catalogue, it.drive)
+        })
     }
 
     fn describe_shortage(&self, volume: &Volume, shortage: &Shortage) -> String {
@@ -250,6 +258,14 @@ impl Cluster {
             size::show(needed_bytes.saturating_sub(missing_bytes))
         )
     }
+}
+
+/// The most that a drive loses of what it has offered, once it grows to supply it. A store keeps a share
+/// of its slots for checkpoints and catch-ups, and a part keeps some extents that another part may need.
+fn overhead_bytes(catalogue: &Catalogue, drive: DriveId) -> u64 {
+    let parts = drive.parts().count() as u64;
+    let capacity_bytes = catalogue.drive(drive).map_or(0, |it| it.capacity_bytes);
+    (capacity_bytes / 48).min(parts * KEPT_BYTES_MAX) + (parts - 1) * SPARE_BYTES_MAX
 }
 
 /// What the drives have left, according to their answers to [`Claims::probes`].
