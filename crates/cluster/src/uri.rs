@@ -157,7 +157,9 @@ mod tests {
 
     #[test]
     fn no_other_module_formats_a_uri() {
-        for name in ["node", "cli", "csi"] {
+        let daemon =
+            ["local", "cluster", "volumes", "protect", "serving", "health", "agent", "node"];
+        for name in daemon.into_iter().chain(["cli", "csi"]) {
             let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../{name}/src"));
             assert_eq!(offenders(&sources), Vec::<std::path::PathBuf>::new());
         }

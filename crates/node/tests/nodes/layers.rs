@@ -1,60 +1,67 @@
-//! The crate's top-level modules are layers, and imports go in one direction (ADR 0047).
+//! The structure of the daemon's crates (ADR 0129 and ADR 0131).
 
 use holdfast_testkit::layers::upward_imports;
 use std::path::{Path, PathBuf};
 
-/// From the lowest layer to the highest.
-const LAYERS: [&str; 19] = [
-    "clock",
-    "config",
-    "error",
-    "uri",
-    "storage",
-    "peer",
-    "cluster",
-    "security",
-    "frontends",
-    "controllers",
-    "diagnostics",
-    "context",
-    "metrics",
-    "api",
-    "peer_service",
-    "recover",
-    "startup",
-    "agent",
-    "successor",
-];
+pub(crate) const CRATES: [&str; 8] =
+    ["local", "cluster", "volumes", "protect", "serving", "health", "agent", "node"];
+
+fn sources(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(name).join("src")
+}
 
 #[test]
 fn every_module_imports_only_from_lower_layers() {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    assert_eq!(upward_imports(&src, "lib.rs", "crate::", &LAYERS).unwrap(), [""; 0]);
+    let cluster = ["uri", "ready", "peer", "member", "changes", "security", "api"];
+    let node = ["controllers", "context", "api", "peer_service", "recover", "startup", "successor"];
+    for (name, layers) in [("cluster", cluster), ("node", node)] {
+        assert_eq!(upward_imports(&sources(name), "lib.rs", "crate::", &layers).unwrap(), [""; 0]);
+    }
 }
 
-/// The files below `dir`, each with its code up to its tests.
-fn product_code(dir: &Path) -> Vec<(PathBuf, String)> {
+/// The files below `dir`, each with its text up to its tests.
+fn product_text(dir: &Path) -> Vec<(PathBuf, String)> {
     let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let read = |path: PathBuf| {
         if path.is_dir() {
-            return product_code(&path);
+            return product_text(&path);
         }
         let text = std::fs::read_to_string(&path).unwrap();
-        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines();
-        let code = code.filter(|line| !line.trim_start().starts_with("//"));
-        vec![(path, code.flat_map(str::split_whitespace).collect())]
+        vec![(path, text.split("#[cfg(test)]\nmod tests {").next().unwrap().to_owned())]
     };
-    paths.filter(|path| !path.ends_with("tests.rs")).flat_map(read).collect()
+    paths.filter(|path| path.file_stem().unwrap() != "tests").flat_map(read).collect()
 }
 
-/// The runner does both for them (ADR 0129).
+/// The files of the daemon, each with its code without comments and white space.
+fn product_code() -> Vec<(PathBuf, String)> {
+    let code = |text: String| {
+        let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+        lines.flat_map(str::split_whitespace).collect()
+    };
+    let files = CRATES.iter().flat_map(|name| product_text(&sources(name)));
+    files.map(|(path, text)| (path, code(text))).collect()
+}
+
+#[test]
+fn no_crate_outgrows_its_reader() {
+    for name in CRATES {
+        let lines: usize = product_text(&sources(name)).iter().map(|it| it.1.lines().count()).sum();
+        assert!((1..=15_000).contains(&lines), "{name} has {lines} lines; split it");
+    }
+}
+
+/// The runner does both for them.
 #[test]
 fn no_controller_sleeps_or_asks_who_leads() {
     const FORBIDDEN: [&str; 6] =
         ["sleep", "interval(", "interval_at", "Interval", ".leader==", ".leader!="];
-    let controllers = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/controllers");
-    let (files, mut found) = (product_code(&controllers), Vec::new());
-    assert!(files.len() > 50);
+    let homes = ["volumes/src", "protect/src", "serving/src/attachments", "node/src/controllers"];
+    let (mut files, mut found) = (product_code(), Vec::new());
+    files.retain(|(path, code)| {
+        code.contains("implControllerfor") && !path.to_str().unwrap().contains("/runner")
+            || homes.iter().any(|home| path.to_str().unwrap().contains(home))
+    });
+    assert!(files.len() > 100);
     // That file only passes the system's clock on to `holdfast-backup`.
     for (path, code) in files.iter().filter(|(path, _)| !path.ends_with("backups/host.rs")) {
         // A removed node waits until it has left the group, which schedules nothing.
@@ -66,7 +73,7 @@ fn no_controller_sleeps_or_asks_who_leads() {
 
 #[test]
 fn no_plan_performs_io() {
-    let mut plans = product_code(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+    let mut plans = product_code();
     plans.retain(|(path, _)| path.ends_with("plan.rs"));
     assert!(!plans.is_empty());
     plans.retain(|(_, code)| {

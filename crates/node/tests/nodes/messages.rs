@@ -5,7 +5,8 @@
 
 use std::{fs, path::Path};
 
-const CRATES: [&str; 5] = ["node", "meta", "csi", "kubernetes", "cli"];
+/// The crates that are checked besides the daemon's.
+const CRATES: [&str; 4] = ["meta", "csi", "kubernetes", "cli"];
 const SEARCHES: [&str; 8] = [
     ".contains(",
     ".starts_with(",
@@ -76,7 +77,7 @@ fn search(crates: &Path, path: &Path, found: &mut Vec<(String, usize)>) {
 #[test]
 fn no_decision_reads_the_text_of_a_message() {
     let (crates, mut found) = (Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap(), Vec::new());
-    for name in CRATES {
+    for name in crate::layers::CRATES.into_iter().chain(CRATES) {
         search(crates, &crates.join(name).join("src"), &mut found);
     }
     found.retain(|(name, count)| !ALLOWED.contains(&(name.as_str(), *count)));
