@@ -1,48 +1,30 @@
 //! Claims space on the drives of a reserved volume before a change that needs it (ADR 0111).
 
-use super::{Cluster, REPORT_MAX, Scope, name_of};
+mod plan;
+
+use super::{Cluster, REPORT_MAX, Scope, name_of, runner::Retry};
 use crate::peer::{
     ClaimState, PeerQuery, PeerResponse, ReservedQuery, Room, SpaceClaim, SpaceQuery, SpaceResponse,
 };
-use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, Rejected, Volume,
-    placement::{margin_bytes, reservable_share},
-    repair_controller::trash::held_by_trash,
-};
+use holdfast_meta::{Catalogue, Command, FeatureLevel, Rejected, Volume, placement::margin_bytes};
 use holdfast_replica::ClaimPurpose;
 use holdfast_types::{DiskId, DriveId, NodeId, VolumeId, size};
+use plan::{Shortage, Verdict, Wait, overhead_bytes, shortages};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
+    time::{Duration, Instant},
 };
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use tokio::task::JoinSet;
 
-/// How long a drive may be short before that counts. It applies its log and ends deletions meanwhile.
-const SHORT_MAX: Duration = Duration::from_secs(3);
 /// How long a claim waits for a busy node, or for an allocation, which then continues by itself.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// How long it waits for the trash to give way, which takes a commit and a checkpoint.
-const TRASH_WAIT_MAX: Duration = Duration::from_secs(20);
 /// No drive can meet a claim of this size, so it only answers with what it has.
 const PROBE_BYTES: u64 = 1 << 56;
-/// The most that the store of one part keeps for checkpoints and catch-ups.
-const KEPT_BYTES_MAX: u64 = 64 << 20;
-/// The most that a part has allocated ahead of its needs when its drive is full.
-const SPARE_BYTES_MAX: u64 = 3 * holdfast_io::EXTENT_BYTES;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The claims that one change has made. They end by themselves when it takes effect.
 #[derive(Default)]
 pub struct Claims(Vec<(NodeId, SpaceClaim)>);
-
-struct Shortage {
-    drive: DriveId,
-    needed_bytes: u64,
-    missing_bytes: u64,
-}
 
 impl Claims {
     fn of(volume: &Volume, purpose: ClaimPurpose) -> Self {
@@ -174,70 +156,42 @@ impl Cluster {
     }
 
     async fn await_claims(&self, volume: &Volume, claims: &Claims) -> Result<(), String> {
-        let (began, mut short_since, mut awaits_trash) = (Instant::now(), None, false);
+        let (mut wait, mut retry) = (Wait::since(Instant::now()), Retry::every(POLL_INTERVAL));
         loop {
+            retry.next().await;
             let states = claims.send(self, ReservedQuery::Claim).await;
-            let short = shortages(&states);
-            if short.is_empty() {
-                short_since = None;
-                let is_late = began.elapsed() >= ANSWER_MAX;
-                let is_growing = states.values().any(|it| *it == ClaimState::Growing);
-                if is_confirmed(volume, &states) && (is_late || !is_growing) {
-                    return Ok(());
-                } else if is_late {
+            let short = match wait.judge(volume, &states, Instant::now()) {
+                Verdict::Held => return Ok(()),
+                Verdict::Pending => continue,
+                Verdict::Unconfirmed => {
                     return Err(format!(
                         "too few disks of volume {} are available to reserve its space",
                         volume.name
                     ));
                 }
-            } else if short_since.get_or_insert_with(Instant::now).elapsed() >= SHORT_MAX {
-                if self.may_displace(volume)
-                    && is_confirmed(volume, &states)
-                    && self.trash_covers(&short, &volume.backups.spared).await
-                {
-                    awaits_trash = true;
-                    for it in &short {
-                        let room = Room::Reservation(it.missing_bytes);
-                        self.request_room(it.drive.first_part(), room, &volume.name).await;
+                Verdict::Short { short, is_confirmed } => {
+                    if is_confirmed && self.trash_covers(volume, &short).await {
+                        wait.expect_trash();
+                        for it in &short {
+                            let room = Room::Reservation(it.missing_bytes);
+                            self.request_room(it.drive.first_part(), room, &volume.name).await;
+                        }
                     }
+                    short
                 }
-                if !awaits_trash || began.elapsed() >= TRASH_WAIT_MAX {
-                    return Err(self.describe_shortage(volume, &short[0]));
-                }
+            };
+            if wait.gives_up(Instant::now()) {
+                return Err(self.describe_shortage(volume, &short[0]));
             }
-            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Whether the trash may give way to a claim of `volume`. One that is being undeleted displaces
-    /// nothing. Neither does one that must spare more than the catalogue tells the drives' nodes.
-    fn may_displace(&self, volume: &Volume) -> bool {
+    async fn trash_covers(&self, volume: &Volume, short: &[Shortage]) -> bool {
         let catalogue = self.catalogue();
-        let stored = catalogue.volume(volume.id);
-        stored.is_none_or(|it| !it.is_retained())
-            && volume
-                .backups
-                .spared
-                .iter()
-                .all(|id| stored.is_some_and(|it| it.backups.spared.contains(id)))
-    }
-
-    /// Whether purges would end every shortage, so that no volume is purged in vain.
-    async fn trash_covers(&self, short: &[Shortage], spared: &BTreeSet<VolumeId>) -> bool {
-        let catalogue = self.catalogue();
-        let nodes = short.iter().filter_map(|it| Some(catalogue.drive(it.drive)?.node));
-        let spaces = self.disk_space(&Scope::everything(BTreeSet::from_iter(nodes))).await;
+        let nodes = plan::nodes_to_measure(&catalogue, volume, short);
+        let spaces = self.disk_space(&Scope::everything(nodes)).await;
         let held = spaces.into_iter().flat_map(|it| it.replicas).collect();
-        let trash = held_by_trash(
-            &catalogue,
-            &held,
-            |drive| short.iter().any(|it| it.drive == drive),
-            spared,
-        );
-        short.iter().all(|it| {
-            let gained = reservable_share(*trash.get(&it.drive).unwrap_or(&0));
-            gained >= it.missing_bytes + overhead_bytes(&catalogue, it.drive)
-        })
+        plan::trash_covers(&catalogue, &held, volume, short)
     }
 
     fn describe_shortage(&self, volume: &Volume, shortage: &Shortage) -> String {
@@ -260,14 +214,6 @@ impl Cluster {
     }
 }
 
-/// The most that a drive loses of what it has offered, once it grows to supply it. A store keeps a share
-/// of its slots for checkpoints and catch-ups, and a part keeps some extents that another part may need.
-fn overhead_bytes(catalogue: &Catalogue, drive: DriveId) -> u64 {
-    let parts = drive.parts().count() as u64;
-    let capacity_bytes = catalogue.drive(drive).map_or(0, |it| it.capacity_bytes);
-    (capacity_bytes / 48).min(parts * KEPT_BYTES_MAX) + (parts - 1) * SPARE_BYTES_MAX
-}
-
 /// What the drives have left, according to their answers to [`Claims::probes`].
 fn balances(
     catalogue: &Catalogue,
@@ -280,22 +226,4 @@ fn balances(
     let left =
         |it: Shortage| it.drive.parts().map(probed).sum::<i128>() - i128::from(it.missing_bytes);
     shortages(states).into_iter().map(|it| (it.drive, left(it))).collect()
-}
-
-fn shortages(states: &BTreeMap<DriveId, ClaimState>) -> Vec<Shortage> {
-    let short = states.iter().filter_map(|(&drive, state)| match *state {
-        ClaimState::Short { needed_bytes, missing_bytes } => {
-            Some(Shortage { drive, needed_bytes, missing_bytes })
-        }
-        _ => None,
-    });
-    short.collect()
-}
-
-/// Whether a majority of each stripe's voters has answered.
-fn is_confirmed(volume: &Volume, states: &BTreeMap<DriveId, ClaimState>) -> bool {
-    volume.stripes.iter().map(|it| &it.set.members).all(|voters| {
-        let known = voters.iter().filter(|it| states[&it.disk.drive()] != ClaimState::Unknown);
-        2 * known.count() > voters.len()
-    })
 }

@@ -1,7 +1,7 @@
 //! Gathers the facts for "would this fit?" (ADR 0128), and asks the trash on any node's disk to give
 //! way (ADR 0105).
 
-use super::{Cluster, REPORT_MAX, Scope, claims::ANSWER_MAX};
+use super::{Cluster, REPORT_MAX, Scope, claims::ANSWER_MAX, runner::Retry};
 use crate::peer::{PeerQuery, Room, SpaceQuery};
 use holdfast_meta::{
     Catalogue, FillLimits, Volume, VolumeName,
@@ -16,9 +16,8 @@ use holdfast_types::{DiskId, DriveId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
-use tokio::time::{Instant, sleep};
 
 /// How long an idle disk takes to apply its log, after which its volumes are measured exactly.
 const MEASURE_MAX: Duration = Duration::from_secs(4);
@@ -50,13 +49,13 @@ impl RoomFacts {
         observe: impl Fn() -> F,
         patience: impl Fn(&Self, Duration) -> Duration,
     ) -> Self {
-        let began = Instant::now();
+        let (began, mut retry) = (Instant::now(), Retry::every(POLL_INTERVAL));
         loop {
+            retry.next().await;
             let facts = observe().await;
             if began.elapsed() >= patience(&facts, MEASURE_MAX) {
                 return facts;
             }
-            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -62,8 +62,9 @@ fn no_controller_sleeps_or_asks_who_leads() {
             || homes.iter().any(|home| path.to_str().unwrap().contains(home))
     });
     assert!(files.len() > 100);
-    // That file only passes the system's clock on to `holdfast-backup`.
-    for (path, code) in files.iter().filter(|(path, _)| !path.ends_with("backups/host.rs")) {
+    // One passes the system's clock on to `holdfast-backup`, and the other is a block device on a shard.
+    files.retain(|(path, _)| !["host.rs", "restore_gate.rs"].iter().any(|it| path.ends_with(it)));
+    for (path, code) in &files {
         // A removed node waits until it has left the group, which schedules nothing.
         let code = code.replace("!now.voters.contains(&me)&&now.leader!=Some(me)", "");
         found.extend(FORBIDDEN.iter().filter(|it| code.contains(**it)).map(|it| (path, it)));

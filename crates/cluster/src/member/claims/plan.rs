@@ -1,0 +1,178 @@
+//! Decides from the drives' answers whether a claim holds, has to wait, or may displace the trash.
+
+use super::ANSWER_MAX;
+use crate::peer::ClaimState;
+use holdfast_meta::{
+    Catalogue, Volume, placement::reservable_share, repair_controller::trash::held_by_trash,
+};
+use holdfast_types::{DriveId, NodeId, ReplicaId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+/// How long a drive may be short before that counts. It applies its log and ends deletions meanwhile.
+const SHORT_MAX: Duration = Duration::from_secs(3);
+/// How long it waits for the trash to give way, which takes a commit and a checkpoint.
+const TRASH_WAIT_MAX: Duration = Duration::from_secs(20);
+/// The most that the store of one part keeps for checkpoints and catch-ups.
+const KEPT_BYTES_MAX: u64 = 64 << 20;
+/// The most that a part has allocated ahead of its needs when its drive is full.
+const SPARE_BYTES_MAX: u64 = 3 * holdfast_io::EXTENT_BYTES;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Shortage {
+    pub(super) drive: DriveId,
+    pub(super) needed_bytes: u64,
+    pub(super) missing_bytes: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Held,
+    Pending,
+    /// Too few drives have answered in time.
+    Unconfirmed,
+    /// Drives have been short for too long. If enough have answered, the trash may still help.
+    Short {
+        short: Vec<Shortage>,
+        is_confirmed: bool,
+    },
+}
+
+/// What the answers to one claim have shown so far.
+pub(super) struct Wait {
+    began: Instant,
+    short_since: Option<Instant>,
+    awaits_trash: bool,
+}
+
+impl Wait {
+    pub(super) fn since(began: Instant) -> Self {
+        Self { began, short_since: None, awaits_trash: false }
+    }
+
+    pub(super) fn judge(
+        &mut self,
+        volume: &Volume,
+        states: &BTreeMap<DriveId, ClaimState>,
+        now: Instant,
+    ) -> Verdict {
+        let (short, is_confirmed) = (shortages(states), is_confirmed(volume, states));
+        if !short.is_empty() {
+            let has_lasted = now - *self.short_since.get_or_insert(now) >= SHORT_MAX;
+            return if has_lasted {
+                Verdict::Short { short, is_confirmed }
+            } else {
+                Verdict::Pending
+            };
+        }
+        self.short_since = None;
+        let is_growing = states.values().any(|it| *it == ClaimState::Growing);
+        match (is_confirmed, now - self.began >= ANSWER_MAX) {
+            (true, is_late) if is_late || !is_growing => Verdict::Held,
+            (false, true) => Verdict::Unconfirmed,
+            _ => Verdict::Pending,
+        }
+    }
+
+    pub(super) fn expect_trash(&mut self) {
+        self.awaits_trash = true;
+    }
+
+    /// Whether a claim that is short should fail now.
+    pub(super) fn gives_up(&self, now: Instant) -> bool {
+        !self.awaits_trash || now - self.began >= TRASH_WAIT_MAX
+    }
+}
+
+/// The nodes whose trash may give way to a claim of `volume`. One that is being undeleted displaces
+/// nothing. Neither does one that must spare more than the catalogue tells the drives' nodes.
+pub(super) fn nodes_to_measure(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    short: &[Shortage],
+) -> BTreeSet<NodeId> {
+    let stored = catalogue.volume(volume.id);
+    let is_known = |id| stored.is_some_and(|it| it.backups.spared.contains(id));
+    let may_displace =
+        stored.is_none_or(|it| !it.is_retained()) && volume.backups.spared.iter().all(is_known);
+    short
+        .iter()
+        .filter(|_| may_displace)
+        .filter_map(|it| Some(catalogue.drive(it.drive)?.node))
+        .collect()
+}
+
+/// Whether purges of the measured replicas would end every shortage, so that no volume is purged in vain.
+pub(super) fn trash_covers(
+    catalogue: &Catalogue,
+    held_bytes: &BTreeMap<ReplicaId, u64>,
+    volume: &Volume,
+    short: &[Shortage],
+) -> bool {
+    let is_short = |drive| short.iter().any(|it| it.drive == drive);
+    let trash = held_by_trash(catalogue, held_bytes, is_short, &volume.backups.spared);
+    short.iter().all(|it| {
+        let gained = reservable_share(*trash.get(&it.drive).unwrap_or(&0));
+        gained >= it.missing_bytes + overhead_bytes(catalogue, it.drive)
+    })
+}
+
+/// The most that a drive loses of what it has offered, once it grows to supply it. A store keeps a share
+/// of its slots for checkpoints and catch-ups, and a part keeps some extents that another part may need.
+pub(super) fn overhead_bytes(catalogue: &Catalogue, drive: DriveId) -> u64 {
+    let parts = drive.parts().count() as u64;
+    let capacity_bytes = catalogue.drive(drive).map_or(0, |it| it.capacity_bytes);
+    (capacity_bytes / 48).min(parts * KEPT_BYTES_MAX) + (parts - 1) * SPARE_BYTES_MAX
+}
+
+pub(super) fn shortages(states: &BTreeMap<DriveId, ClaimState>) -> Vec<Shortage> {
+    let short = states.iter().filter_map(|(&drive, state)| match *state {
+        ClaimState::Short { needed_bytes, missing_bytes } => {
+            Some(Shortage { drive, needed_bytes, missing_bytes })
+        }
+        _ => None,
+    });
+    short.collect()
+}
+
+/// Whether a majority of each stripe's voters has answered.
+fn is_confirmed(volume: &Volume, states: &BTreeMap<DriveId, ClaimState>) -> bool {
+    volume.stripes.iter().map(|it| &it.set.members).all(|voters| {
+        let known = voters.iter().filter(|it| states[&it.disk.drive()] != ClaimState::Unknown);
+        2 * known.count() > voters.len()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ClaimState::{Growing, Held, Unknown};
+    use holdfast_fixtures::{after, copy};
+
+    #[test]
+    fn a_claim_holds_with_a_majority_and_fails_only_after_a_lasting_shortage() {
+        const SHORT: ClaimState = ClaimState::Short { needed_bytes: 2, missing_bytes: 1 };
+        let ((_, volume), began) = (after(&[]), Instant::now());
+        let drive = |n| copy(n).disk.drive();
+        let judge = |answers: &[(u64, [ClaimState; 3])]| {
+            let mut wait = Wait::since(began);
+            let verdicts = answers.iter().map(|(at_s, states)| {
+                let states = (1..).map(drive).zip(*states).collect();
+                wait.judge(&volume, &states, began + Duration::from_secs(*at_s))
+            });
+            Vec::from_iter(verdicts).pop().unwrap()
+        };
+        assert_eq!(judge(&[(0, [Held, Held, Unknown])]), Verdict::Held);
+        assert_eq!(judge(&[(9, [Held, Growing, Held])]), Verdict::Pending);
+        assert_eq!(judge(&[(10, [Held, Growing, Held])]), Verdict::Held);
+        assert_eq!(judge(&[(9, [Held, Unknown, Unknown])]), Verdict::Pending);
+        assert_eq!(judge(&[(10, [Held, Unknown, Unknown])]), Verdict::Unconfirmed);
+        let (short, growing) = ([SHORT, Held, Held], [Growing, Held, Held]);
+        assert_eq!(judge(&[(0, short), (2, growing), (4, short)]), Verdict::Pending);
+        let shortage = Shortage { drive: drive(1), needed_bytes: 2, missing_bytes: 1 };
+        let lasting = Verdict::Short { short: vec![shortage], is_confirmed: true };
+        assert_eq!(judge(&[(0, short), (3, short)]), lasting);
+    }
+}
