@@ -138,6 +138,8 @@ def backups(test, previews=True):
     test.do("restore_volume", "vault", source="db", name="standby", standby=True, stripes=stripes)
     test.do("unprotect_volume", "db")
     test.do("promote_standby", "standby", accept_data_loss=True)
+    # The target learns the new owner's name within seconds, but not after a deletion.
+    test.until(lambda stored: stored[0]["settings"]["name"] == "standby", "list_stored_volumes", "vault")
     delete(test, "standby")
     test.do("set_backup_schedule", "db", name="monthly", target="vault", interval_s=30 * DAY_S, keep=1)
     test.do("delete_backup_schedule", "db", "monthly")
