@@ -70,6 +70,9 @@ const LOG_DEFAULT: &str = "info,openraft=off,rustls=off,kube_client=off,object_s
 const LOG_QUICK_START: &str = "warn,openraft=off,rustls=off";
 /// The variable that overrides both defaults.
 const LOG_ENV: &str = "HOLDFAST_LOG";
+/// The daemon's other crates. Up to release 0.8, their log targets began with `holdfast_node`.
+const DAEMON_CRATES: [&str; 7] =
+    ["local", "cluster", "volumes", "protect", "serving", "health", "agent"];
 
 /// Runs the command that the process's arguments name.
 pub fn main() -> ExitCode {
@@ -142,6 +145,14 @@ fn panics_end_the_process() {
     }));
 }
 
+/// Parses a log filter, in which a directive for `holdfast_node` covers [`DAEMON_CRATES`] too. The
+/// user's own directives come last, so that they replace a derived one with the same target.
+fn log_filter(directives: &str) -> Option<EnvFilter> {
+    let of_node = directives.split(',').filter_map(|it| it.trim().strip_prefix("holdfast_node"));
+    let derived = of_node.flat_map(|rest| DAEMON_CRATES.map(|it| format!("holdfast_{it}{rest},")));
+    EnvFilter::builder().parse(String::from_iter(derived) + directives).ok()
+}
+
 fn start(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
     if matches!(cli.command, Some(Command::Node(_))) {
         holdfast_io::heap::limit_freed_memory();
@@ -155,7 +166,8 @@ fn start(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         output::start().map_err(|error| format!("cannot start a thread: {error}"))?;
     }
     let default = if cli.command.is_none() { LOG_QUICK_START } else { LOG_DEFAULT };
-    let log = EnvFilter::try_from_env(LOG_ENV).unwrap_or_else(|_| EnvFilter::new(default));
+    let log = std::env::var(LOG_ENV).ok().and_then(|directives| log_filter(&directives));
+    let log = log.unwrap_or_else(|| EnvFilter::new(default));
     tracing_subscriber::fmt()
         .fmt_fields(log_fields::EscapedFields)
         .with_env_filter(log)
@@ -284,6 +296,26 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
 mod tests {
     use super::*;
     use std::{env, fs, os::unix::process::ExitStatusExt as _, process};
+
+    #[test]
+    fn a_log_directive_for_the_node_covers_the_crates_that_have_none() {
+        let has = |directives: &str, wanted: &str| {
+            let filter = log_filter(directives).unwrap().to_string().to_lowercase();
+            filter.split(',').any(|it| it == wanted)
+        };
+        for name in DAEMON_CRATES.into_iter().chain(["node"]) {
+            assert!(has("info,holdfast_node=debug", &format!("holdfast_{name}=debug")));
+            assert!(has("holdfast_node=off", &format!("holdfast_{name}=off")));
+        }
+        for both in
+            ["holdfast_health=warn,holdfast_node=off", "holdfast_node=off,holdfast_health=warn"]
+        {
+            assert!(has(both, "holdfast_health=warn") && !has(both, "holdfast_health=off"));
+            assert!(has(both, "holdfast_volumes=off"));
+        }
+        assert!(has("holdfast_node::backups=debug", "holdfast_protect::backups=debug"));
+        assert!(log_filter("holdfast_node=loud").is_none());
+    }
 
     #[test]
     fn a_panic_message_outlives_a_stalled_log_reader() {
