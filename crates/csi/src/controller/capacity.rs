@@ -3,18 +3,22 @@
 use crate::parameters::Parameters;
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{Capacity, CapacityQuery, ErrorCode},
+    types::{Capacity, CapacityQuery, ErrorCode, Reason},
 };
+use std::collections::BTreeSet;
 
 /// The catalogue's limit on the size of a volume. The scheduler compares each claim's size with the
 /// reported maximum, whatever its source. A maximum that followed the free space would therefore
 /// block clones, which copy nothing, and restores of volumes that are mostly empty.
 const VOLUME_BYTES_MAX: u64 = 64 << 40;
+/// The number of replicas that release 0.8 gives a volume by default.
+const REPLICAS: u8 = 3;
 
 /// Returns the space for the data of volumes with these parameters, and the size of the largest one.
 pub(super) async fn of(client: &Client, asked: Parameters) -> Result<(u64, u64), ClientError> {
+    let replicas = asked.settings.replicas;
     let query = CapacityQuery {
-        replicas: asked.settings.replicas,
+        replicas,
         min_replicas: asked.settings.min_replicas,
         stripes: asked.stripes,
         tags: asked.settings.tags.map(|tags| tags.join(",")),
@@ -22,7 +26,14 @@ pub(super) async fn of(client: &Client, asked: Parameters) -> Result<(u64, u64),
         reserve: asked.settings.reserve,
     };
     let found = match client.capacity(query).await {
-        // The parameters are invalid, or the node is of an earlier release. `CreateVolume` then decides.
+        // A node before release 0.9 has no such operation.
+        Err(ClientError::Refused(error)) if error.reason == Reason::NoPath => {
+            let disks = client.disks().await?;
+            let usable = disks.iter().filter(|it| it.failure.is_none() && !it.draining);
+            let free = usable.filter_map(|it| Some((it.node.as_str(), it.available_bytes?)));
+            Capacity { available_bytes: estimate(free.collect(), replicas), largest_bytes: None }
+        }
+        // The parameters are invalid. `CreateVolume` refuses them, with the cause.
         Err(ClientError::Refused(error))
             if matches!(error.code, ErrorCode::Invalid | ErrorCode::NotFound) =>
         {
@@ -31,4 +42,27 @@ pub(super) async fn of(client: &Client, asked: Parameters) -> Result<(u64, u64),
         found => found?,
     };
     Ok((found.available_bytes, found.largest_bytes.unwrap_or(VOLUME_BYTES_MAX)))
+}
+
+/// Divides the free bytes of disks, given with their nodes, among the replicas. This ignores tags, zones
+/// and uneven nodes, so it is an upper bound. A volume with too few nodes starts degraded.
+fn estimate(free: Vec<(&str, u64)>, replicas: Option<u8>) -> u64 {
+    let nodes: BTreeSet<_> = free.iter().map(|(node, _)| node).collect();
+    let copies = nodes.len().min(replicas.unwrap_or(REPLICAS).into()).max(1);
+    free.iter().map(|(_, bytes)| bytes).sum::<u64>() / copies as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_cluster_offers_its_free_space_divided_among_the_replicas() {
+        let free = [("a", 60), ("a", 60), ("b", 90), ("c", 90)];
+        for (disks, replicas, bytes) in
+            [(4, None, 100), (4, Some(1), 300), (2, Some(3), 120), (0, None, 0)]
+        {
+            assert_eq!(estimate(free[..disks].to_vec(), replicas), bytes);
+        }
+    }
 }
