@@ -179,10 +179,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Replica(ReplicaCommand),
     /// Show the cluster's health, nodes, disks and volumes.
-    Status {
-        #[command(flatten)]
-        call: CallArgs,
-    },
+    Status(CallArgs),
     /// Explain why a volume or the cluster is slow, degraded or unavailable.
     ///
     /// The nodes are measured for about two seconds, so run it while the problem is occurring. It
@@ -262,10 +259,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Wal(WalCommand),
     /// Print the version of this program and of the node, if one is reachable.
-    Version {
-        #[command(flatten)]
-        call: CallArgs,
-    },
+    Version(CallArgs),
     /// Print a shell completion script.
     ///
     /// For bash: holdfast completions bash > ~/.local/share/bash-completion/completions/holdfast

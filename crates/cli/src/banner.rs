@@ -20,12 +20,8 @@ pub(crate) fn print_soon(name: &str, text: String) {
         out.write_all(text.as_bytes()).and_then(|()| out.flush())
     };
     // A closed or blocked standard output is not an error.
-    let _ = waits::bounded(
-        Dependency::LogReader,
-        format!("standard output ({name})"),
-        PRINT_MAX,
-        print,
-    );
+    let name = format!("standard output ({name})");
+    let _ = waits::bounded(Dependency::LogReader, name, PRINT_MAX, print);
 }
 
 /// Prints the first message, before any volume is served.

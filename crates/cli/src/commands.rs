@@ -32,13 +32,12 @@ pub(crate) use audit::run as audit;
 pub(crate) use backup::{connect as connect_to_target, run as backup, standby};
 pub(crate) use bench::{BenchArgs, run as bench};
 pub(crate) use bundle::run as bundle;
-pub(crate) use cluster::{defaults, export, raise_level};
+pub(crate) use cluster::run as cluster;
 pub(crate) use device::run as device;
 pub(crate) use disk::{DiskCommand, run as disk};
 pub(crate) use events::run as events;
 pub(crate) use explain::run as explain;
 pub(crate) use grants::{client, token};
-pub(crate) use keys::run as keys;
 pub(crate) use node::{NodeCommand, run as node};
 pub(crate) use snapshot::run as snapshot;
 pub(crate) use status::run as status;
@@ -56,7 +55,7 @@ use holdfast_api::{
     client::{Client, ClientError},
     types::{ErrorCode, Reason},
 };
-use holdfast_types::text::printable_lines;
+use holdfast_types::text::{printable, printable_lines};
 use serde::Serialize;
 
 /// Prints a response, either formatted by `table` or as JSON.
@@ -123,4 +122,9 @@ pub(crate) fn duration(seconds: u64) -> String {
 /// A number with its noun, in the singular or the plural.
 pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// The line below a table that reports an error of a volume's background work.
+fn failing(volume: &str, error: &str) -> String {
+    format!("FAILING: {}: {}\n", printable(volume), printable(error))
 }

@@ -7,10 +7,10 @@ use crate::{
 };
 use holdfast_csi::{Config, serve};
 use holdfast_kubernetes::SlowDevice;
-use std::{process::ExitCode, time::Duration};
+use std::time::Duration;
 
 /// Serves until SIGTERM or Ctrl-C.
-pub(crate) async fn run(args: &CsiArgs) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(args: &CsiArgs) -> Result<(), Failure> {
     let mounts = args.part != CsiPart::Controller;
     if mounts {
         holdfast_device::needs_root()?;
@@ -20,7 +20,7 @@ pub(crate) async fn run(args: &CsiArgs) -> Result<ExitCode, Failure> {
     let config = Config {
         shares,
         socket: args.endpoint.0.clone(),
-        client: args.api.given_or_found().await?,
+        client: args.api.client().await?,
         controls: args.part != CsiPart::Node,
         mounts,
         node_name: args.node_name.clone(),
@@ -40,7 +40,7 @@ pub(crate) async fn run(args: &CsiArgs) -> Result<ExitCode, Failure> {
         Some(ended) = report => match ended? {},
     };
     served.map_err(|error| format!("cannot serve on {socket}: {error}"))?;
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn slow_devices() -> Vec<SlowDevice> {

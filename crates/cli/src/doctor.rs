@@ -47,6 +47,18 @@ impl Verdict {
         Self { severity: Severity::Ok, message: message.into(), remedy: None }
     }
 
+    fn note(message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self::new(Severity::Note, message, remedy)
+    }
+
+    fn warning(message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self::new(Severity::Warning, message, remedy)
+    }
+
+    fn failure(message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self::new(Severity::Failure, message, remedy)
+    }
+
     fn new(severity: Severity, message: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { severity, message: message.into(), remedy: Some(remedy.into()) }
     }

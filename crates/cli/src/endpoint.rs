@@ -1,8 +1,8 @@
 //! Selects the node that a command contacts.
 
-use crate::failure::Failure;
 use crate::{
     args::{ApiArgs, CallArgs, TokenArg},
+    failure::Failure,
     secrets,
 };
 use holdfast_api::{
@@ -71,7 +71,7 @@ impl Endpoint {
             if matches!(target, ApiEndpoint::Unix(_)) { token.unwrap_or(None) } else { token? };
         match token {
             None if self.needs_tls => {
-                Err("https needs a token: give HOLDFAST_TOKEN or --token-file".to_owned().into())
+                Err("https needs a token: give HOLDFAST_TOKEN or --token-file".into())
             }
             token => Ok(Some(Client::new(target).with_token(token).with_witness_token_file(file))),
         }
@@ -95,7 +95,8 @@ impl CallArgs {
 }
 
 impl ApiArgs {
-    /// Returns a client for the given node, or else for the first local node that answers.
+    /// Returns a client for the given node, which may start later, or else for the first local node
+    /// that answers.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
         if let Some(given) = self.given()? {
             return Ok(given);
@@ -113,14 +114,6 @@ impl ApiArgs {
             "no node runs on the data directory {}; start one with `holdfast`, or select one with --data-dir or --api",
             dir.display()
         )))
-    }
-
-    /// Returns a client for a long-running command. A node that the user named may start later.
-    pub(crate) async fn given_or_found(&self) -> Result<Client, Failure> {
-        match self.given()? {
-            Some(given) => Ok(given),
-            None => self.client().await,
-        }
     }
 
     /// Returns a client for the node that the user named, without contacting it.

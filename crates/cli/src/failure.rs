@@ -30,7 +30,8 @@ pub(crate) struct Failure {
 
 impl Failure {
     /// Creates a usage error.
-    pub(crate) fn usage(message: String) -> Self {
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        let message = message.into();
         let body = Some(ErrorBody::new(ErrorCode::Invalid, &message, ""));
         Self { message, code: ExitCode::from(USAGE), body }
     }
@@ -89,6 +90,12 @@ impl fmt::Display for Failure {
 impl From<String> for Failure {
     fn from(message: String) -> Self {
         Self { message, code: ExitCode::FAILURE, body: None }
+    }
+}
+
+impl From<&str> for Failure {
+    fn from(message: &str) -> Self {
+        message.to_owned().into()
     }
 }
 

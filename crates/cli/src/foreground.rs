@@ -169,19 +169,19 @@ fn single_config(args: QuickStartArgs) -> Config {
 
 /// Checks the settings against each other, and converts them.
 pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
-    let usage = |message: String| Err(Failure::usage(message));
+    let usage = |message: &str| Err(Failure::usage(message));
     let network = settings.network;
     if settings.timing.election_min_ms >= settings.timing.election_max_ms {
-        return usage("--election-min-ms must be less than --election-max-ms".to_owned());
+        return usage("--election-min-ms must be less than --election-max-ms");
     }
     if settings.timing.heartbeat_ms >= settings.timing.election_min_ms {
-        return usage("--heartbeat-ms must be less than --election-min-ms".to_owned());
+        return usage("--heartbeat-ms must be less than --election-min-ms");
     }
     if settings.placement.nearly_full > settings.placement.full {
-        return usage("--nearly-full must not be more than --full".to_owned());
+        return usage("--nearly-full must not be more than --full");
     }
     if network.advertise.is_none() && network.listen.ip().is_unspecified() {
-        return usage(format!(
+        return usage(&format!(
             "--listen {} is a wildcard address; set --advertise to the address that other nodes should use",
             network.listen
         ));
@@ -189,15 +189,13 @@ pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
     let is_compute = matches!(settings.role, NodeRoleArg::Compute | NodeRoleArg::Restricted);
     let is_tie_breaker = settings.role == NodeRoleArg::TieBreaker;
     if is_tie_breaker && !settings.disks.disk.is_empty() {
-        return usage("a tie-breaker has no disks; remove --disk or --role".to_owned());
+        return usage("a tie-breaker has no disks; remove --disk or --role");
     }
     if is_compute && !settings.disks.disk.is_empty() {
-        return usage("a compute node has no disks; remove --disk or --role".to_owned());
+        return usage("a compute node has no disks; remove --disk or --role");
     }
     if is_compute && network.seed.is_empty() {
-        return usage(
-            "a compute node cannot form a cluster; name a storage node with --seed".to_owned(),
-        );
+        return usage("a compute node cannot form a cluster; name a storage node with --seed");
     }
     let level_policy = LevelPolicy::from(settings.level.feature_level);
     let mut placement = settings.placement.config();

@@ -15,11 +15,11 @@ use crate::{
     stop::{Interrupts, StopSignals},
 };
 use holdfast_kubernetes::{
-    Check, Error, EvictionMethod, FailoverConfig, Guards, Machines, NodeData, Outcome, Prepare,
-    Restore, SharePlacement, Spread, Targets, TokenStore, TrashDefault,
+    Check, Error, EvictionMethod, FailoverConfig, Guards, LostMount, Machines, NodeData, Outcome,
+    Prepare, Restore, SharePlacement, Spread, Targets, TokenStore, TrashDefault,
 };
 use holdfast_types::text::printable_lines;
-use std::{path::Path, process::ExitCode, time::Duration};
+use std::{collections::BTreeSet, path::Path, process::ExitCode, time::Duration};
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
@@ -63,7 +63,7 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
         KubernetesCommand::Tokens { secret, join_token_file, api } => {
             let mut stop = StopSignals::new()?;
             let tokens = TokenStore { secret, join_file: join_token_file };
-            let client = api.given_or_found().await?;
+            let client = api.client().await?;
             tokio::select! {
                 ended = tokens.maintain(&client) => match ended? {},
                 () = stop.next() => {}
@@ -77,7 +77,7 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
         KubernetesCommand::Targets { target, secrets, ready_file, api } => {
             let mut stop = StopSignals::new()?;
             let targets = Targets { declared: target, secrets, ready_file };
-            let client = api.given_or_found().await?;
+            let client = api.client().await?;
             tokio::select! {
                 never = targets.maintain(&client) => match never {},
                 () = stop.next() => {}
@@ -112,16 +112,8 @@ async fn restore(args: ClaimRestoreArgs) -> Result<ExitCode, Failure> {
     let (client, target) = connect_to_target(&args.api, args.from.from.as_deref()).await?;
     let cluster = args.cluster.map(|id| id.to_string());
     let ClaimRestoreArgs { namespace, claim, volume, dry_run, overrides, .. } = args;
-    let restore = Restore {
-        target,
-        cluster,
-        at_ms,
-        namespace,
-        claim,
-        volume,
-        dry_run,
-        overrides: overrides.request(),
-    };
+    let overrides = overrides.request();
+    let restore = Restore { target, cluster, at_ms, namespace, claim, volume, dry_run, overrides };
     let (claims, mut code) = (restore.run(&client).await?, ExitCode::SUCCESS);
     for claim in &claims {
         let verb = if dry_run { "would be restored" } else { "is being restored" };
@@ -151,12 +143,12 @@ async fn restore(args: ClaimRestoreArgs) -> Result<ExitCode, Failure> {
     Ok(code)
 }
 
-fn lost_mounts() -> std::collections::BTreeSet<holdfast_kubernetes::LostMount> {
-    let mut mounts = std::collections::BTreeSet::new();
+fn lost_mounts() -> BTreeSet<LostMount> {
+    let mut mounts = BTreeSet::new();
     for device in holdfast_device::lost() {
         let Some(cause) = device.loss() else { continue };
         let paths = device.mounted.iter().cloned().chain(holdfast_device::bound(device.top()));
-        mounts.extend(paths.map(|path| holdfast_kubernetes::LostMount {
+        mounts.extend(paths.map(|path| LostMount {
             path,
             volume: device.record.order.source.volume.clone(),
             cause: cause.to_owned(),
@@ -204,7 +196,7 @@ async fn control(args: ControlArgs) -> Result<(), Failure> {
         LostNodes::Pods => Some(EvictionMethod::Pods),
         LostNodes::Leave => None,
     };
-    let client = args.api.given_or_found().await?;
+    let client = args.api.client().await?;
     let gone_after = Duration::from_millis(args.gone_after.0);
     let lost = means.map(|means| FailoverConfig { client: client.clone(), gone_after, means });
     let trash = TrashDefault { declared_s: args.trash, config_map: args.config_map.clone() };

@@ -7,6 +7,7 @@
 
 use crate::failure::Failure;
 use holdfast_io::{DirLock, crashsafe, dirlock::LOCK_FILE};
+use holdfast_local::{data_dir, disks::check_path};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -41,14 +42,12 @@ pub(crate) enum Layout {
 impl Layout {
     /// Detects the layout of a data directory.
     pub(crate) fn of(data_dir: &Path) -> Self {
-        if data_dir.join(holdfast_local::data_dir::MARKER).is_file() {
+        if data_dir.join(data_dir::MARKER).is_file() {
             return Self::Node;
         }
         let nodes = fs::read_to_string(data_dir.join(MARKER)).ok();
         // Without its marker, a directory in use is recognised by the nodes in it.
-        let exists = |index: &u8| {
-            node_dir(data_dir, *index).join(holdfast_local::data_dir::MARKER).is_file()
-        };
+        let exists = |index: &u8| node_dir(data_dir, *index).join(data_dir::MARKER).is_file();
         let found = || (1..u8::MAX).take_while(exists).last().map(|index| index + 1);
         match nodes.and_then(|nodes| nodes.trim().parse().ok()).or_else(found) {
             Some(nodes) => Self::Nodes(nodes),
@@ -98,8 +97,8 @@ impl NodesDir {
         Layout::check(data_dir, nodes)?;
         let cannot = |error: io::Error| cannot_use(data_dir, &error);
         if Layout::of(data_dir) == Layout::Blank {
-            holdfast_local::data_dir::check_mounted(data_dir).map_err(|error| error.to_string())?;
-            holdfast_local::disks::check_path(data_dir).map_err(|error| error.to_string())?;
+            data_dir::check_mounted(data_dir).map_err(|error| error.to_string())?;
+            check_path(data_dir).map_err(|error| error.to_string())?;
             check_blank(data_dir)?;
             check(false).await?;
             if !data_dir.exists() {
@@ -182,7 +181,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("deep/data");
         assert!(Layout::check(&path, 1).is_ok() && Layout::check(&path, 3).is_ok());
-        let taken = async |_| Err("a port".to_owned().into());
+        let taken = async |_| Err("a port".into());
         let refused = NodesDir::open(&path, 3, taken).await.unwrap_err().to_string();
         assert_eq!((refused.as_str(), entries(dir.path())), ("a port", 0));
         let held = open(&path, 3, false).await.unwrap();
@@ -202,7 +201,7 @@ mod tests {
     #[tokio::test]
     async fn a_foreign_directory_is_left_unchanged() {
         let single = tempfile::tempdir().unwrap();
-        fs::write(single.path().join(holdfast_local::data_dir::MARKER), "x").unwrap();
+        fs::write(single.path().join(data_dir::MARKER), "x").unwrap();
         assert!(Layout::check(single.path(), 1).is_ok());
         let refused = open(single.path(), 3, false).await.unwrap_err().to_string();
         assert!(refused.contains("--nodes 1"), "{refused}");

@@ -37,12 +37,11 @@ mod table;
 mod wal;
 mod wal_sizing;
 
-use args::{Cli, ClusterCommand, Command, DeviceCommand, ReplicaCommand, WalCommand};
+use args::{Cli, Command, DeviceCommand, ReplicaCommand, WalCommand};
 use clap::{ArgMatches, CommandFactory};
 use config_file::ParseFailure;
 use failure::Failure;
 use holdfast_io::output::{self, Importance};
-use holdfast_node::recover::SearchPaths;
 use holdfast_types::{shell, text::printable_lines};
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -206,75 +205,43 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
     };
     match command {
         Command::Node(node) => match node.command {
-            None => foreground::node(node.settings).await,
-            Some(command) => commands::node(&command).await,
+            None => return foreground::node(node.settings).await,
+            Some(command) => commands::node(&command).await?,
         },
-        Command::Volume(command) => commands::volume(&command).await,
-        Command::Snapshot(command) => commands::snapshot(&command).await,
-        Command::Backup(command) => commands::backup(&command).await,
-        Command::Standby(command) => commands::standby(&command).await,
-        Command::Device(command) => commands::device(&command).await,
-        Command::Share(args) => share::run(*args).await,
-        Command::Disk(command) => commands::disk(&command).await,
-        Command::Doctor(args) => doctor::run(*args).await,
-        Command::Csi(args) => csi::run(&args).await,
-        Command::Kubernetes(command) => kubernetes::run(command).await,
+        Command::Volume(command) => return commands::volume(&command).await,
+        Command::Snapshot(command) => commands::snapshot(&command).await?,
+        Command::Backup(command) => return commands::backup(&command).await,
+        Command::Standby(command) => commands::standby(&command).await?,
+        Command::Device(command) => return commands::device(&command).await,
+        Command::Share(args) => share::run(*args).await?,
+        Command::Disk(command) => commands::disk(&command).await?,
+        Command::Doctor(args) => return doctor::run(*args).await,
+        Command::Csi(args) => csi::run(&args).await?,
+        Command::Kubernetes(command) => return kubernetes::run(command).await,
         Command::Replica(ReplicaCommand::Verify { name, call }) => {
-            commands::verify(&name, &call.api, call.output).await
+            return commands::verify(&name, &call).await;
         }
         Command::Replica(ReplicaCommand::Inspect { disk, deep, output }) => {
-            inspect::run(&disk, deep, output)
+            return inspect::run(&disk, deep, output);
         }
-        Command::Explain { volume, call } => {
-            commands::explain(volume.as_deref(), &call.api, call.output).await
-        }
-        Command::Bench(args) => commands::bench(&args).await,
-        Command::Top(args) => commands::top(&args).await,
+        Command::Explain { volume, call } => commands::explain(volume.as_deref(), &call).await?,
+        Command::Bench(args) => return commands::bench(&args).await,
+        Command::Top(args) => return commands::top(&args).await,
         Command::Events { last, watch, output, api } => {
-            commands::events(last, watch, &api, output).await
+            commands::events(last, watch, &api, output).await?
         }
-        Command::Audit { last, since, call } => {
-            commands::audit(last, since, &call.api, call.output).await
-        }
-        Command::SupportBundle { file, api } => commands::bundle(file.as_deref(), &api).await,
-        Command::Token(command) => commands::token(command).await,
-        Command::Client(command) => commands::client(command).await,
-        Command::Cluster(ClusterCommand::Keys(command)) => commands::keys(command).await,
-        Command::Cluster(ClusterCommand::Export { file, api }) => {
-            commands::export(file.as_deref(), &api).await
-        }
-        Command::Cluster(ClusterCommand::Defaults {
-            replicas,
-            min_replicas,
-            trash,
-            overcommit,
-            call,
-        }) => {
-            commands::defaults((replicas, min_replicas), trash, overcommit, &call.api, call.output)
-                .await
-        }
-        Command::Cluster(ClusterCommand::RaiseLevel { without, call }) => {
-            commands::raise_level(without, &call.api, call.output).await
-        }
-        Command::Cluster(ClusterCommand::Recover {
-            dir,
-            from,
-            disk,
-            wal_disk,
-            majority_is_lost,
-        }) => {
-            let (file, disks, log_disk) = (from.as_deref(), &disk[..], wal_disk.as_deref());
-            let search_paths = SearchPaths { file, disks, log_disk };
-            recover::run(&dir.data_dir, search_paths, majority_is_lost).await
-        }
-        Command::Status { call } => commands::status(&call.api, call.output).await,
-        Command::Version { call } => commands::version(&call.api, call.output).await,
-        Command::Wal(WalCommand::Dump { disk, output }) => wal::dump(&disk, output),
+        Command::Audit { last, since, call } => commands::audit(last, since, &call).await?,
+        Command::SupportBundle { file, api } => commands::bundle(file.as_deref(), &api).await?,
+        Command::Token(command) => commands::token(command).await?,
+        Command::Client(command) => commands::client(command).await?,
+        Command::Cluster(command) => commands::cluster(command).await?,
+        Command::Status(call) => commands::status(&call).await?,
+        Command::Version(call) => commands::version(&call).await?,
+        Command::Wal(WalCommand::Dump { disk, output }) => return wal::dump(&disk, output),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "holdfast", &mut script);
             print::print(|out| out.write_all(&script))?;
-            Ok(ExitCode::SUCCESS)
         }
         Command::ManPages { dir } => {
             // The NAME section of a page has one line.
@@ -283,13 +250,12 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
             std::fs::create_dir_all(&dir)
                 .and_then(|()| clap_mangen::generate_to(command, &dir))
                 .map_err(|error| format!("cannot write to {}: {error}", dir.display()))?;
-            Ok(ExitCode::SUCCESS)
         }
         Command::ConfigurationPage => {
             print::print(|out| out.write_all(config_reference::configuration().as_bytes()))?;
-            Ok(ExitCode::SUCCESS)
         }
     }
+    Ok(ExitCode::SUCCESS)
 }
 
 #[cfg(test)]

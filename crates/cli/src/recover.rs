@@ -1,28 +1,26 @@
 //! `holdfast cluster recover`: lets a stopped node continue after the loss of its metadata group.
 
-use crate::{failure::Failure, offline, print::print, table::Table};
-use holdfast_local::DataDir;
-use holdfast_node::{
-    recover::RecoverySurvey, recover::SearchPaths, recover::VoterStatus, recover::survey,
+use crate::{
+    failure::Failure,
+    offline,
+    print::print,
+    table::{Table, or_blank},
 };
-use holdfast_types::size;
-use std::{fmt::Write, os::unix::fs::MetadataExt as _, path::Path, process::ExitCode};
+use holdfast_local::DataDir;
+use holdfast_meta::Volume;
+use holdfast_node::recover::{RecoverySurvey, SearchPaths, VoterStatus, survey};
+use std::{collections::BTreeSet, fmt::Write, os::unix::fs::MetadataExt as _, path::Path, ptr};
 
 /// Prints what has survived. With `execute`, it also creates a new metadata group from that state.
 pub(crate) async fn run(
     dir: &Path,
     search_paths: SearchPaths<'_>,
     execute: bool,
-) -> Result<ExitCode, Failure> {
+) -> Result<(), Failure> {
     // The new files are readable only by their owner, who must therefore be the node's user.
-    let owner = dir
-        .join(holdfast_local::data_dir::MARKER)
-        .metadata()
-        .or_else(|_| dir.metadata())
-        .map(|it| it.uid());
-    if let Some(uid) =
-        owner.ok().filter(|uid| execute && *uid != rustix::process::geteuid().as_raw())
-    {
+    let owner = dir.join(holdfast_local::data_dir::MARKER).metadata().or_else(|_| dir.metadata());
+    let owner = owner.ok().map(|it| it.uid());
+    if let Some(uid) = owner.filter(|uid| execute && *uid != rustix::process::geteuid().as_raw()) {
         return Err(format!(
             "{} belongs to another user; run this command as the node's user (sudo -u '#{uid}')",
             dir.display()
@@ -59,7 +57,7 @@ pub(crate) async fn run(
             )
         })?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn describe(survey: &RecoverySurvey) -> String {
@@ -69,44 +67,37 @@ fn describe(survey: &RecoverySurvey) -> String {
         Some(node) => node.name.clone(),
         None => id.to_string(),
     };
-    let mut out = format!("cluster {}, as node {} knows it\n\n", export.cluster, name(survey.node));
-    let mut sources = Table::new(&["", "FOUND", "CHANGES", "WRITTEN"], &[2]);
-    for (at, source) in survey.sources.iter().enumerate() {
-        let used = if at == 0 { "->" } else { "" };
-        let (changes, written) = match &source.found {
-            Ok(export) => (export.log_index.to_string(), export.written.clone()),
-            Err(error) => (String::new(), error.to_string()),
-        };
-        sources.row([used.to_owned(), source.location.clone(), changes, written]);
-    }
-    let mut voters = Table::new(&["VOTER", "PEER", "STATE"], &[]);
-    for (id, (at, voter)) in &survey.voters {
-        let state = match voter {
-            VoterStatus::Here => "this node",
-            VoterStatus::Works => "reachable, and has a leader",
-            VoterStatus::Answers => "reachable, and has no leader",
-            VoterStatus::Silent => "unreachable",
-        };
-        voters.row([name(*id), at.clone(), state.to_owned()]);
-    }
-    let headings = ["VOLUME", "SIZE", "EPOCH", "ATTACHED", "REPLICAS ON"];
-    let mut volumes = Table::new(&headings, &[1, 2]);
-    for volume in catalogue.volumes().filter(|it| !it.is_internal()) {
-        let mut seen = std::collections::BTreeSet::new();
-        let on: Vec<String> =
-            volume.voters().filter(|it| seen.insert(it.node)).map(|copy| name(copy.node)).collect();
-        volumes.row([
-            volume.name.to_string(),
-            size::show(volume.size_bytes),
-            volume.epoch.to_string(),
-            volume.attached.map(|attached| name(attached.node)).unwrap_or_default(),
-            on.join(", "),
-        ]);
-    }
-    // Writing to a String cannot fail.
-    let _ = write!(out, "{sources}\n{voters}\n{volumes}\nUncertain:\n");
-    for what in &survey.uncertain {
-        let _ = writeln!(out, "- {what}");
-    }
-    out
+    let used = survey.sources.first();
+    let sources = Table::of(&survey.sources)
+        .text("", |it| if used.is_some_and(|used| ptr::eq(used, it)) { "->" } else { "" })
+        .text("FOUND", |it| &it.location)
+        .number("CHANGES", |it| or_blank(it.found.iter().map(|export| export.log_index)))
+        .text("WRITTEN", |it| {
+            it.found.as_ref().map_or_else(ToString::to_string, |it| it.written.clone())
+        });
+    let state = |voter: &VoterStatus| match voter {
+        VoterStatus::Here => "this node",
+        VoterStatus::Works => "reachable, and has a leader",
+        VoterStatus::Answers => "reachable, and has no leader",
+        VoterStatus::Silent => "unreachable",
+    };
+    let voters: Vec<_> = survey.voters.iter().map(|(id, (at, it))| (name(*id), at, it)).collect();
+    let voters = Table::of(&voters)
+        .text("VOTER", |(name, ..)| name)
+        .text("PEER", |(_, at, _)| at)
+        .text("STATE", |(.., voter)| state(voter));
+    let replicas_on = |volume: &Volume| {
+        let mut seen = BTreeSet::new();
+        let nodes = volume.voters().map(|it| it.node).filter(|node| seen.insert(*node));
+        nodes.map(name).collect::<Vec<_>>().join(", ")
+    };
+    let volumes = Table::of(catalogue.volumes().filter(|it| !it.is_internal()))
+        .text("VOLUME", |it| &it.name)
+        .size("SIZE", |it| it.size_bytes)
+        .number("EPOCH", |it| it.epoch)
+        .text("ATTACHED", |it| or_blank(it.attached.map(|attached| name(attached.node))))
+        .text("REPLICAS ON", replicas_on);
+    let uncertain: String = survey.uncertain.iter().map(|what| format!("- {what}\n")).collect();
+    let title = format!("cluster {}, as node {} knows it", export.cluster, name(survey.node));
+    format!("{title}\n\n{sources}\n{voters}\n{volumes}\nUncertain:\n{uncertain}")
 }

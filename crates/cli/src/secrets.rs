@@ -1,7 +1,9 @@
 //! Tokens and keys come from files and the environment, never from the command line, which every user can read.
 
-use crate::args::{ClientArgs, SecurityArgs};
-use crate::failure::Failure;
+use crate::{
+    args::{ClientArgs, SecurityArgs},
+    failure::Failure,
+};
 use holdfast_io::text;
 use holdfast_local::SecurityConfig;
 use holdfast_trust::Token;

@@ -12,7 +12,6 @@ use rustix::net::sockopt::set_ip_freebind;
 use std::{
     io,
     net::{IpAddr, SocketAddr, TcpListener},
-    process::ExitCode,
     time::Duration,
 };
 use tokio::{net::TcpSocket, sync::watch};
@@ -22,14 +21,14 @@ const GONE_AFTER_MIN: Duration = Duration::from_secs(3);
 const BACKLOG: u32 = 128;
 
 /// Serves or stands by until SIGTERM or Ctrl-C.
-pub(crate) async fn run(args: ShareArgs) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(args: ShareArgs) -> Result<(), Failure> {
     let address = match (args.interface, args.listen.ip()) {
         (None, _) => None,
         (Some(interface), IpAddr::V4(ip)) if !ip.is_unspecified() => {
             Some(FloatingAddress { ip, interface })
         }
         _ => {
-            return Err(Failure::usage("--interface needs an IPv4 address in --listen".to_owned()));
+            return Err(Failure::usage("--interface needs an IPv4 address in --listen"));
         }
     };
     holdfast_device::needs_root()?;
@@ -48,20 +47,18 @@ pub(crate) async fn run(args: ShareArgs) -> Result<ExitCode, Failure> {
     let mut stop = StopSignals::new()?;
     let server = Server { settings, share, listener, access, address };
     server.run(async || Ok(Role::Standby), stop.next()).await.map_err(|error| error.to_string())?;
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 pub(crate) async fn settings(args: &ShareServerArgs) -> Result<Settings, Failure> {
     let gone_after = Duration::from_millis(args.gone_after.0);
     if !(GONE_AFTER_MIN..=Duration::from_hours(24)).contains(&gone_after) {
-        return Err(Failure::usage("--gone-after must be between 3s and 1d for shares".to_owned()));
+        return Err(Failure::usage("--gone-after must be between 3s and 1d for shares"));
     }
-    let client = args.api.given_or_found().await?;
+    let client = args.api.client().await?;
     // Standbys detect a failed server by the liveness of its node, so that node must be local.
     if matches!(client.target(), ApiEndpoint::Tcp(_)) {
-        return Err(Failure::usage(
-            "a share needs the unix socket of the node on this machine".to_owned(),
-        ));
+        return Err(Failure::usage("a share needs the unix socket of the node on this machine"));
     }
     Ok(Settings {
         client,

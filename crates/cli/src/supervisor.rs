@@ -11,6 +11,7 @@ mod lines;
 pub(crate) use child::{Child, NodeCommand, die_with};
 
 use crate::{failure::Failure, stop::StopSignals};
+use futures_util::future::select_all;
 use lines::LogLines;
 use rustix::process::Signal;
 use std::{process::ExitCode, time::Duration};
@@ -53,7 +54,7 @@ impl Supervisor {
         tokio::pin!(serving);
         let mut served = false;
         loop {
-            let at = self.children.iter().filter_map(Child::due).min();
+            let at = self.children.iter().filter_map(|child| child.due).min();
             let due = async move {
                 match at {
                     Some(at) => sleep_until(at).await,
@@ -74,7 +75,7 @@ impl Supervisor {
                 () = ended(&mut self.children) => {}
                 () = due => {
                     for child in &mut self.children {
-                        if child.due().is_some_and(|at| at <= Instant::now()) {
+                        if child.due.is_some_and(|at| at <= Instant::now()) {
                             // A failed start schedules its own retry.
                             if let Err(error) = child.start(&self.lines) {
                                 tracing::error!(%error, "cannot start a node");
@@ -92,12 +93,8 @@ impl Supervisor {
 
     /// Returns an error if so many nodes cannot start that no cluster can form.
     fn check_startup_failures(&self) -> Option<Failure> {
-        let unable: Vec<&str> = self
-            .children
-            .iter()
-            .filter(|child| child.failures() >= START_TRIES)
-            .map(Child::name)
-            .collect();
+        let unable = self.children.iter().filter(|child| child.failures >= START_TRIES);
+        let unable: Vec<&str> = unable.map(Child::name).collect();
         let majority = self.children.len() / 2 + 1;
         (unable.len() >= majority).then(|| {
             let names = unable.join(", ");
@@ -143,12 +140,5 @@ impl Supervisor {
 
 /// Resolves when a child has ended and is due to be started again. Cancel-safe.
 async fn ended(children: &mut [Child]) {
-    let mut waits: Vec<_> = children.iter_mut().map(|child| Box::pin(child.ended())).collect();
-    std::future::poll_fn(|cx| {
-        match waits.iter_mut().any(|wait| wait.as_mut().poll(cx).is_ready()) {
-            true => std::task::Poll::Ready(()),
-            false => std::task::Poll::Pending,
-        }
-    })
-    .await;
+    select_all(children.iter_mut().map(|child| Box::pin(child.ended()))).await;
 }

@@ -1,72 +1,90 @@
-//! Text tables whose columns are sized to their contents.
+//! Text tables whose columns are sized to their contents, and lists of labelled values.
 
-use holdfast_types::text::printable;
-use std::fmt;
+use holdfast_types::{size, text::printable};
+use std::fmt::{self, Display};
 
-/// A table under construction.
-#[derive(Debug)]
-pub(crate) struct Table {
-    rows: Vec<Vec<String>>,
-    right: Vec<usize>,
+/// Stands for an empty cell.
+const BLANK: &str = "-";
+
+/// A table with a row for each of some items, which is built column by column.
+pub(crate) struct Table<'a, T> {
+    items: Vec<&'a T>,
+    /// The heading and the cells of each column, padded to one width.
+    columns: Vec<Vec<String>>,
 }
 
-impl Table {
-    /// Creates a table. `right` lists the indexes of the right-aligned, numeric columns.
-    pub(crate) fn new(headings: &[&str], right: &[usize]) -> Self {
-        Self {
-            rows: vec![headings.iter().map(|&heading| heading.to_owned()).collect()],
-            right: right.to_vec(),
-        }
+impl<'a, T> Table<'a, T> {
+    pub(crate) fn of(items: impl IntoIterator<Item = &'a T>) -> Self {
+        Self { items: items.into_iter().collect(), columns: Vec::new() }
     }
 
-    /// Adds a row, which has as many cells as there are headings.
-    pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
-        assert_eq!(N, self.rows[0].len(), "a row must have one cell for each heading");
-        let shown =
-            |cell: String| if cell.is_empty() { "-".into() } else { printable(&cell).into() };
-        self.rows.push(cells.map(shown).into());
+    /// Adds a left-aligned column.
+    pub(crate) fn text<C: Display>(self, heading: &str, cell: impl Fn(&'a T) -> C) -> Self {
+        self.column(heading, cell, |text, width| format!("{text:<width$}"))
     }
 
-    /// Removes the column with this heading if no row has a value in it. Call it last.
-    pub(crate) fn drop_if_empty(&mut self, heading: &str) {
-        let column = self.rows[0].iter().position(|it| it == heading);
-        let is_empty = |column: &usize| self.rows[1..].iter().all(|row| row[*column] == "-");
-        if let Some(column) = column.filter(is_empty) {
-            self.rows.iter_mut().for_each(|row| drop(row.remove(column)));
-            self.right.retain(|it| *it != column);
-            self.right.iter_mut().for_each(|it| *it -= usize::from(*it > column));
-        }
+    /// Adds a right-aligned column.
+    pub(crate) fn number<C: Display>(self, heading: &str, cell: impl Fn(&'a T) -> C) -> Self {
+        self.column(heading, cell, |text, width| format!("{text:>width$}"))
     }
 
-    /// Removes the last `count` columns. Call it after all rows are added.
-    pub(crate) fn drop_last_columns(&mut self, count: usize) {
-        for row in &mut self.rows {
-            row.truncate(row.len().saturating_sub(count));
-        }
+    /// Adds a column of sizes in bytes, which may be unknown.
+    pub(crate) fn size<C: Into<Option<u64>>>(self, heading: &str, cell: impl Fn(&T) -> C) -> Self {
+        self.number(heading, |item| or_blank(cell(item).into().map(size::show)))
+    }
+
+    /// Keeps the last column only if a row has a value in it.
+    pub(crate) fn unless_empty(mut self) -> Self {
+        self.columns.pop_if(|column| column[1..].iter().all(|cell| cell.trim() == BLANK));
+        self
+    }
+
+    /// Keeps the last column only if it `is_wanted`.
+    pub(crate) fn only_if(mut self, is_wanted: bool) -> Self {
+        self.columns.pop_if(|_| !is_wanted);
+        self
+    }
+
+    fn column<C: Display>(
+        mut self,
+        heading: &str,
+        cell: impl Fn(&'a T) -> C,
+        pad: fn(&str, usize) -> String,
+    ) -> Self {
+        let cells = self.items.iter().map(|item| match cell(item).to_string().as_str() {
+            "" => BLANK.to_owned(),
+            text => printable(text).into_owned(),
+        });
+        let texts: Vec<_> = [heading.to_owned()].into_iter().chain(cells).collect();
+        let width = texts.iter().map(|text| text.chars().count()).max().unwrap_or(0);
+        self.columns.push(texts.iter().map(|text| pad(text, width)).collect());
+        self
     }
 }
 
-impl fmt::Display for Table {
+impl<T> Display for Table<'_, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let widths: Vec<usize> = (0..self.rows[0].len())
-            .map(|column| {
-                self.rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)
-            })
-            .collect();
-        for row in &self.rows {
-            let mut line = String::new();
-            for (column, (cell, &width)) in row.iter().zip(&widths).enumerate() {
-                let gap = if column == 0 { "" } else { "  " };
-                if self.right.contains(&column) {
-                    line += &format!("{gap}{cell:>width$}");
-                } else {
-                    line += &format!("{gap}{cell:<width$}");
-                }
-            }
-            writeln!(f, "{}", line.trim_end())?;
+        for row in 0..=self.items.len() {
+            let cells: Vec<_> = self.columns.iter().map(|column| column[row].as_str()).collect();
+            writeln!(f, "{}", cells.join("  ").trim_end())?;
         }
         Ok(())
     }
+}
+
+/// The text of an optional value, which is empty if there is none.
+pub(crate) fn or_blank(value: impl IntoIterator<Item: Display>) -> String {
+    value.into_iter().map(|it| it.to_string()).collect()
+}
+
+/// The line of a labelled value.
+pub(crate) fn field(label: &str, value: impl Display) -> String {
+    format!("{label:<10} {value}\n")
+}
+
+/// A line for each labelled value, with its control characters escaped.
+pub(crate) fn fields(lines: &[(&str, String)]) -> String {
+    lines.iter().map(|(label, value)| field(label, printable(value))).collect()
 }
 
 #[cfg(test)]
@@ -75,14 +93,17 @@ mod tests {
 
     #[test]
     fn columns_line_up() {
-        let mut table = Table::new(&["NAME", "SIZE", "STATE"], &[1]);
-        table.row(["a".into(), "10GiB".into(), "serving".into()]);
-        table.row(["longer".into(), "1B".into(), String::new()]);
+        let rows = [("a", "10GiB", "serving"), ("longer", "1B", "")];
+        let table = Table::of(&rows).text("NAME", |it| it.0).number("SIZE", |it| it.1);
+        let table = table.size("USED", |_| None::<u64>).unless_empty();
+        let table = table.text("STATE", |it| it.2).unless_empty();
         assert_eq!(
             table.to_string(),
             "NAME     SIZE  STATE\na       10GiB  serving\nlonger     1B  -\n"
         );
-        table.drop_last_columns(1);
-        assert_eq!(table.to_string(), "NAME     SIZE\na       10GiB\nlonger     1B\n");
+        assert_eq!(
+            table.only_if(false).to_string(),
+            "NAME     SIZE\na       10GiB\nlonger     1B\n"
+        );
     }
 }

@@ -147,10 +147,7 @@ pub(crate) enum TargetCommand {
     /// Adding a name again with the same URL replaces its credentials and all its settings.
     Add(Box<TargetAddArgs>),
     /// List the targets.
-    List {
-        #[command(flatten)]
-        call: CallArgs,
-    },
+    List(CallArgs),
     /// Remove a target from the cluster. The backups in it stay.
     Remove {
         /// The target.

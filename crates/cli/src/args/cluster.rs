@@ -90,24 +90,12 @@ pub(crate) enum KeysCommand {
     ///
     /// All nodes must be running. They switch to TLS while volumes stay in use. Unix sockets and
     /// NBD on loopback are not affected.
-    Secure {
-        #[command(flatten)]
-        call: CallArgs,
-    },
+    Secure(CallArgs),
     /// Rotate the keys of all nodes and the certificate authority online. All nodes must be
     /// running.
-    RotateKeys {
-        #[command(flatten)]
-        call: CallArgs,
-    },
+    RotateKeys(CallArgs),
     /// Rewrap the keys of all encrypted volumes with the contacted node's first --wrapping-key.
-    Rewrap {
-        #[command(flatten)]
-        call: CallArgs,
-    },
+    Rewrap(CallArgs),
     /// Print the cluster's CA certificate, for example for `curl --cacert`.
-    Authority {
-        #[command(flatten)]
-        api: ApiArgs,
-    },
+    Authority(ApiArgs),
 }

@@ -33,10 +33,7 @@ pub(crate) enum DeviceCommand {
         token: super::TokenArg,
     },
     /// List the devices on this machine and their state.
-    List {
-        #[command(flatten)]
-        output: OutputArg,
-    },
+    List(OutputArg),
     /// Run a supervisor that starts the processes of newly attached devices, so that they outlive
     /// the container that attached them.
     ///

@@ -161,10 +161,7 @@ pub(crate) enum StandbyCommand {
         api: ApiArgs,
     },
     /// List the standbys, and how old their data is.
-    List {
-        #[command(flatten)]
-        call: CallArgs,
-    },
+    List(CallArgs),
     /// Make a standby the primary, and stop the old cluster from shipping further.
     ///
     /// Nothing is lost if the volume was protected, and is detached in the old cluster first.

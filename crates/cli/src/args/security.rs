@@ -114,10 +114,7 @@ pub(crate) enum ClientCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum GrantCommand {
     /// List the issued credentials, without their secrets.
-    List {
-        #[command(flatten)]
-        call: CallArgs,
-    },
+    List(CallArgs),
     /// Revoke a credential. This also applies to open connections.
     Revoke {
         /// The name of the token or client.

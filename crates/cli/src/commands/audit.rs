@@ -2,13 +2,12 @@
 
 use super::{show, warn_offline};
 use crate::{
-    args::{ApiArgs, DurationArg, Output},
+    args::{CallArgs, DurationArg},
     failure::Failure,
     print::remark,
     table::Table,
 };
 use holdfast_api::operation::Gathered;
-use std::process::ExitCode;
 
 const MISSING: &str = "its audit entries are missing";
 
@@ -16,20 +15,21 @@ const MISSING: &str = "its audit entries are missing";
 pub(crate) async fn run(
     last: usize,
     since: Option<DurationArg>,
-    api: &ApiArgs,
-    output: Output,
-) -> Result<ExitCode, Failure> {
-    let client = api.client().await?;
+    call: &CallArgs,
+) -> Result<(), Failure> {
+    let client = call.client().await?;
     let since_ms =
         since.map(|DurationArg(ms)| (holdfast_trust::now_s() * 1000).saturating_sub(ms).max(1));
     let Gathered { items: entries, unanswered } = client.audit(since_ms.unwrap_or(0)).await?;
     let last = since.map_or(last, |_| entries.len());
-    show(&&entries[entries.len().saturating_sub(last)..], output, |entries| {
-        let mut table = Table::new(&["WHEN", "NODE", "WHO", "FROM", "WHAT"], &[]);
-        for it in entries.iter().cloned() {
-            table.row([it.at, it.node, it.who, it.from, format!("{}: {}", it.what, it.outcome)]);
-        }
-        table.to_string()
+    show(&&entries[entries.len().saturating_sub(last)..], call.output, |entries| {
+        Table::of(*entries)
+            .text("WHEN", |it| &it.at)
+            .text("NODE", |it| &it.node)
+            .text("WHO", |it| &it.who)
+            .text("FROM", |it| &it.from)
+            .text("WHAT", |it| format!("{}: {}", it.what, it.outcome))
+            .to_string()
     })?;
     if let Some(nodes) = unanswered {
         for node in nodes {
@@ -39,5 +39,5 @@ pub(crate) async fn run(
         // A node of an earlier release reports only which nodes are offline.
         warn_offline(&client, MISSING).await;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

@@ -24,7 +24,7 @@ use holdfast_api::{
     client::{Client, ClientError},
     types::{
         AddBackupTarget, BackupStatus, CollectGarbage, CreateBackup, PurgeStoredVolume, Reason,
-        StoredVolume, Transfer, TransferKind, VolumeFilter,
+        StoredVolume, Transfer, TransferKind, VerifyStored, VolumeFilter,
     },
 };
 use holdfast_meta::ScheduleAction;
@@ -67,9 +67,10 @@ pub(crate) async fn run(command: &BackupCommand) -> Result<ExitCode, Failure> {
             show(&found, call.output, |found| tables::transfers(found))?;
         }
         BackupCommand::Verify { source, quick, accept_data_loss, from, call } => {
-            let scope = verify::Scope::new(source.as_ref(), *quick, *accept_data_loss)?;
-            let (client, target) = connect(&call.api, from.from.as_deref()).await?;
-            return scope.verify(&client, &target, call.output).await;
+            let volume = source.as_ref().map(ToString::to_string);
+            let request =
+                VerifyStored { volume, quick: *quick, accept_data_loss: *accept_data_loss };
+            return verify::run(source.as_ref(), request, from, call).await;
         }
         BackupCommand::Delete { backups, if_running, from, api } => {
             let (client, target) = connect(api, from.from.as_deref()).await?;
@@ -89,12 +90,9 @@ pub(crate) async fn run(command: &BackupCommand) -> Result<ExitCode, Failure> {
             let (client, target) = connect(&call.api, from.from.as_deref()).await?;
             let purge =
                 PurgeStoredVolume { id: id.to_string(), cluster: cluster.clone(), force: *force };
-            show(&client.purge_stored_volume(&target, &purge).await?, call.output, |it| {
-                format!(
-                    "deleted stored volume {id} with {}\n",
-                    counted(it.backups.len() as u64, "backup")
-                )
-            })?;
+            let purged = client.purge_stored_volume(&target, &purge).await?;
+            let backups = counted(purged.backups.len() as u64, "backup");
+            show(&purged, call.output, |_| format!("deleted stored volume {id} with {backups}\n"))?;
         }
         BackupCommand::Collect { from, grace, call } => {
             let (client, target) = connect(&call.api, from.from.as_deref()).await?;
@@ -139,7 +137,7 @@ async fn targets(client: &Client, given: Option<&str>) -> Result<Vec<String>, Fa
     let names: Vec<_> = client.backup_targets().await?.into_iter().map(|it| it.name).collect();
     if names.is_empty() {
         let message = "the cluster has no backup target; add one with `holdfast backup target add`";
-        return Err(message.to_owned().into());
+        return Err(message.into());
     }
     Ok(names)
 }
@@ -153,7 +151,7 @@ fn report(problems: &[String]) -> ExitCode {
 async fn target(command: &TargetCommand) -> Result<(), Failure> {
     match command {
         TargetCommand::Add(args) => add_target(args).await,
-        TargetCommand::List { call } => {
+        TargetCommand::List(call) => {
             let found = call.client().await?.backup_targets().await?;
             show(&found, call.output, |found| tables::targets(found))
         }

@@ -87,13 +87,11 @@ pub(crate) async fn run(args: &BenchArgs) -> Result<ExitCode, Failure> {
     if status.security.secure && matches!(client.target(), ApiEndpoint::Tcp(_)) {
         let message = "fio cannot be given the client certificate that a secure cluster needs; \
              run the command on a node, with --data-dir instead of --api";
-        return Err(message.to_owned().into());
+        return Err(message.into());
     }
     if !client.trash().await?.is_empty() {
-        space::check_creation(
-            &status,
-            (create.settings.reserve == Some(true)).then_some(create.size_bytes),
-        )?;
+        let is_reserved = create.settings.reserve == Some(true);
+        space::check_creation(&status, is_reserved.then_some(create.size_bytes))?;
     }
 
     let mut interrupts = Interrupts::new()?;
@@ -205,19 +203,16 @@ fn verdict(explanation: &Explanation, depth: u8) -> String {
 }
 
 fn text(report: &Report) -> String {
-    let headings = ["JOB", "IOPS", "THROUGHPUT", "MEAN", "P50", "P99"];
-    let mut table = Table::new(&headings, &[1, 2, 3, 4, 5]);
     let (mut verdicts, mut commands) = (String::new(), String::new());
     let latency = |us: f64| format!("{:.3} ms", us / 1000.0);
+    let table = Table::of(&report.jobs)
+        .text("JOB", |it| it.name)
+        .number("IOPS", |it| format!("{:.0}", it.figures.iops))
+        .number("THROUGHPUT", |it| format!("{}/s", size::show(it.figures.bytes_per_s)))
+        .number("MEAN", |it| latency(it.figures.mean_us))
+        .number("P50", |it| latency(it.figures.p50_us))
+        .number("P99", |it| latency(it.figures.p99_us));
     for job in &report.jobs {
-        table.row([
-            job.name.to_owned(),
-            format!("{:.0}", job.figures.iops),
-            format!("{}/s", size::show(job.figures.bytes_per_s)),
-            latency(job.figures.mean_us),
-            latency(job.figures.p50_us),
-            latency(job.figures.p99_us),
-        ]);
         verdicts += &wrapped(&format!("  {:<19}", job.name), &job.verdict, WIDTH);
         commands += &format!("  {}\n", job.command);
     }

@@ -5,14 +5,14 @@ use crate::{args::ApiArgs, failure::Failure};
 use holdfast_api::{GrantKind, client::ClientError, types::VolumeFilter};
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::{path::Path, process::ExitCode};
+use std::path::Path;
 
 /// Records an error in place of a listing, because a broken cluster may not answer every request.
 fn part(answer: Result<impl Serialize, ClientError>) -> Value {
     answer.map_or_else(|error| json!({ "missing": error.to_string() }), |answer| json!(answer))
 }
 
-pub(crate) async fn run(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(file: Option<&Path>, api: &ApiArgs) -> Result<(), Failure> {
     let client = api.client().await?;
     // A starting node delays each of these before it refuses them.
     let (orphans, targets, schedules, drills, transfers, tokens, clients) = tokio::join!(

@@ -5,7 +5,7 @@ use crate::{
     args::{ApiArgs, CallArgs, ExpectArgs, time, values::trash_time},
     failure::Failure,
     print::remark,
-    table::Table,
+    table::{Table, or_blank},
 };
 use clap::{Args, Subcommand};
 use holdfast_api::{
@@ -16,7 +16,7 @@ use holdfast_api::{
     },
 };
 use holdfast_meta::VolumeName;
-use holdfast_types::{VolumeId, advice, size};
+use holdfast_types::{VolumeId, advice};
 
 /// The protocol of the first release that checks the precondition of a purge.
 const STAY_PROTOCOL: u16 = 9;
@@ -102,19 +102,16 @@ pub(super) async fn run(command: &DeletionCommand) -> Result<(), Failure> {
             let (client, wanted) = (api.client().await?, PurgeVolume { if_stay: *if_stay });
             if if_stay.is_some() && client.version().await?.protocol < STAY_PROTOCOL {
                 let message = "this node's release would ignore --if-stay; ask an upgraded node";
-                return Err(message.to_owned().into());
+                return Err(message.into());
             }
             let purged = client.purge_deleted_volume(name.as_str(), wanted).await;
             unless_gone(purged.map_err(needs_trash), &[Reason::NoVolume]).map(drop)
         }
         DeletionCommand::Lock(args) | DeletionCommand::Unlock(args) => {
-            let set =
-                SetDeletionProtection { enabled: matches!(command, DeletionCommand::Lock(_)) };
+            let enabled = matches!(command, DeletionCommand::Lock(_));
+            let (name, set) = (args.name.as_str(), SetDeletionProtection { enabled });
             let client = args.call.client().await?.expecting(args.expect.expect());
-            changed(
-                client.set_deletion_protection(args.name.as_str(), &set).await?,
-                args.call.output,
-            )
+            changed(client.set_deletion_protection(name, &set).await?, args.call.output)
         }
     }
 }
@@ -233,23 +230,16 @@ pub(super) async fn list(call: &CallArgs) -> Result<(), Failure> {
 }
 
 fn table(deleted: &[DeletedVolume]) -> String {
-    let mut table = Table::new(
-        &["VOLUME", "SIZE", "USED", "DELETED", "EXPIRES", "ID", "CLAIM", "REPLICAS"],
-        &[1, 2],
-    );
-    for volume in deleted {
-        table.row([
-            volume.name.clone(),
-            size::show(volume.size_bytes),
-            volume.used_bytes.map(size::show).unwrap_or_default(),
-            volume.deleted_ms.map(time::show).unwrap_or_default(),
-            volume.expires_ms.map_or_else(|| "held".to_owned(), time::show),
-            volume.id.clone(),
-            holdfast_kubernetes::recorded_claim(&volume.labels).unwrap_or_default(),
-            volume.replicas.map(|it| it.to_string()).unwrap_or_default(),
-        ]);
-    }
-    table.drop_if_empty("CLAIM");
-    table.drop_if_empty("REPLICAS");
-    table.to_string()
+    Table::of(deleted)
+        .text("VOLUME", |it| &it.name)
+        .size("SIZE", |it| it.size_bytes)
+        .size("USED", |it| it.used_bytes)
+        .text("DELETED", |it| or_blank(it.deleted_ms.map(time::show)))
+        .text("EXPIRES", |it| it.expires_ms.map_or_else(|| "held".to_owned(), time::show))
+        .text("ID", |it| &it.id)
+        .text("CLAIM", |it| or_blank(holdfast_kubernetes::recorded_claim(&it.labels)))
+        .unless_empty()
+        .text("REPLICAS", |it| or_blank(it.replicas))
+        .unless_empty()
+        .to_string()
 }

@@ -37,9 +37,7 @@ pub(crate) async fn run(command: &DeviceCommand) -> Result<ExitCode, Failure> {
                 release_attachment(&gone.device, token).await?;
             }
         }
-        DeviceCommand::List { output } => {
-            show(&list(), output.output, |found| devices(found))?;
-        }
+        DeviceCommand::List(output) => show(&list(), output.output, |found| devices(found))?,
         DeviceCommand::Keep { check: true, .. } => holdfast_device::supervisor::check_handover()?,
         DeviceCommand::Keep { hand_over, .. } => run_supervisor(*hand_over).await?,
         DeviceCommand::Serve { .. } => {
@@ -134,12 +132,8 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
     } else if is_snapshot {
         // A snapshot is read-only, so any number of machines may use its export.
         let attach = AttachVolume { node: None, read_only };
-        client
-            .expecting(args.only.expect())
-            .attach_snapshot(name, &attach)
-            .await
-            .map(|it| it.volume)
-            .map_err(Into::into)
+        let attached = client.expecting(args.only.expect()).attach_snapshot(name, &attach).await;
+        attached.map(|it| it.volume).map_err(Into::into)
     } else {
         claim_volume(&client, &status, args).await
     };
@@ -319,19 +313,15 @@ async fn release_attachment(device: &ListedDevice, token: &TokenArg) -> Result<(
 
 /// A row for each device.
 fn devices(devices: &[ListedDevice]) -> String {
-    let mut table = Table::new(&["DEVICE", "IS", "KIND", "MOUNTED ON", "STATE"], &[]);
-    for device in devices {
-        let mounted: Vec<String> =
-            device.mounted.iter().map(|dir| dir.display().to_string()).collect();
-        table.row([
-            device.name.display().to_string(),
-            device.record.device.display().to_string(),
-            device.record.kind.as_str().to_owned(),
-            mounted.join(", "),
-            state(device),
-        ]);
-    }
-    table.to_string()
+    Table::of(devices)
+        .text("DEVICE", |it| it.name.display())
+        .text("IS", |it| it.record.device.display())
+        .text("KIND", |it| it.record.kind.as_str())
+        .text("MOUNTED ON", |it| {
+            Vec::from_iter(it.mounted.iter().map(|dir| dir.to_string_lossy())).join(", ")
+        })
+        .text("STATE", state)
+        .to_string()
 }
 
 fn state(device: &ListedDevice) -> String {

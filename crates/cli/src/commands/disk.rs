@@ -10,18 +10,19 @@ use crate::{
     args::{ApiArgs, CallArgs, DiskLimitsArgs, Output, OutputArg, TagList, values},
     failure::Failure,
     print::remark,
-    table::Table,
+    table::{Table, or_blank},
 };
 use clap::Subcommand;
-use holdfast_api::client::Client;
-use holdfast_api::types::{
-    AddDisk, Cause, ChangeTags, Condition, DiskFullness, DiskStatus, Reason, SetDiskLimits,
+use holdfast_api::{
+    client::Client,
+    types::{
+        AddDisk, Cause, ChangeTags, Condition, DiskFullness, DiskStatus, Reason, SetDiskLimits,
+    },
 };
 use holdfast_io::signature::Fingerprint;
 use holdfast_types::{DriveId, size, text::printable};
 use std::{
     path::{PathBuf, absolute},
-    process::ExitCode,
     slice,
 };
 
@@ -33,10 +34,7 @@ pub(crate) enum DiskCommand {
     /// CAPACITY is the sum of USED, FREE and OTHER, which is other files on the file system and the
     /// reserves for metadata. USE is USED as a share of USED plus FREE. SNAPSHOTS is the part of USED
     /// that only snapshots hold.
-    List {
-        #[command(flatten)]
-        call: CallArgs,
-    },
+    List(CallArgs),
     /// Add a disk to a node.
     Add {
         /// A directory or raw block device on that node. An empty device is formatted, and a device
@@ -63,7 +61,6 @@ pub(crate) enum DiskCommand {
     /// Tag a disk. Volumes can require tags for their replicas.
     Tag {
         /// The disk's id, its path, or NODE:PATH.
-        #[arg(value_name = "DISK")]
         disk: String,
         /// Tags, such as ssd or room-2.
         #[arg(value_name = "TAG", required = true)]
@@ -74,7 +71,6 @@ pub(crate) enum DiskCommand {
     /// Remove tags from a disk. Replicas of volumes that require them move away.
     Untag {
         /// The disk's id, its path, or NODE:PATH.
-        #[arg(value_name = "DISK")]
         disk: String,
         /// The tags to remove.
         #[arg(value_name = "TAG", required = true)]
@@ -90,7 +86,6 @@ pub(crate) enum DiskCommand {
     /// failure or an interruption, until `holdfast disk undrain`.
     Drain {
         /// The disk's id, its path, or NODE:PATH.
-        #[arg(value_name = "DISK")]
         disk: String,
         /// Start the drain and return immediately.
         #[arg(long)]
@@ -116,7 +111,6 @@ pub(crate) enum DiskCommand {
     /// Remove a disk from its node. It must have no voting replicas.
     Remove {
         /// The disk's id, its path, or NODE:PATH.
-        #[arg(value_name = "DISK")]
         disk: String,
         /// Refuse to remove a disk that has not failed, is not missing, and is not being drained.
         #[arg(long)]
@@ -127,9 +121,9 @@ pub(crate) enum DiskCommand {
 }
 
 /// Runs a subcommand.
-pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(command: &DiskCommand) -> Result<(), Failure> {
     match command {
-        DiskCommand::List { call } => {
+        DiskCommand::List(call) => {
             let client = call.client().await?;
             let found = client.disks().await?;
             let health = match call.output {
@@ -212,7 +206,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
             }
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Returns a client, and the id of the disk that `name` means. Messages call a disk `PATH on NODE`.
@@ -248,63 +242,41 @@ fn disks(disks: &[DiskStatus]) -> String {
 
 /// A row for each disk. If `conditions` name slow disks, a last column marks them.
 pub(super) fn disks_with(disks: &[DiskStatus], conditions: &[Condition]) -> String {
-    let headings = [
-        "NODE",
-        "PATH",
-        "STATE",
-        "CAPACITY",
-        "USED",
-        "FREE",
-        "OTHER",
-        "USE",
-        "SNAPSHOTS",
-        "REPLICAS",
-        "SHARDS",
-        "TAGS",
-        "DISK I/O",
-        "ID",
-        "CONDITION",
-    ];
-    let mut table = Table::new(&headings, &[3, 4, 5, 6, 7, 8, 9, 10]);
+    let is_slow = |disk: &DiskStatus| {
+        let mut problems = conditions.iter().filter(|it| it.is_problem());
+        problems.any(|it| it.cause == Cause::SlowDisk && it.subject.name == disk.id)
+    };
+    let state = |disk: &DiskStatus| match (&disk.failure, &disk.backend, disk.fullness) {
+        (Some(_), _, _) => "FAILED",
+        (None, None, _) => "unknown",
+        _ if disk.draining => "draining",
+        (None, Some(_), DiskFullness::Room) => "healthy",
+        (None, Some(_), DiskFullness::NearlyFull) => "NEARLY FULL",
+        (None, Some(_), DiskFullness::Full) => "FULL",
+    };
+    let mut text = Table::of(disks)
+        .text("NODE", |it| &it.node)
+        .text("PATH", |it| &it.path)
+        .text("STATE", state)
+        .size("CAPACITY", |it| it.capacity_bytes)
+        .size("USED", |it| it.used_bytes)
+        .size("FREE", |it| it.available_bytes.or(it.free_bytes))
+        .size("OTHER", |it| it.other_bytes)
+        .number("USE", |it| or_blank(it.used_percent.map(|percent| format!("{percent} %"))))
+        .size("SNAPSHOTS", |it| it.snapshot_bytes)
+        .unless_empty()
+        .number("REPLICAS", |it| it.replicas)
+        .number("SHARDS", |it| or_blank(it.shards))
+        .unless_empty()
+        .text("TAGS", |it| it.tags.join(","))
+        .text("DISK I/O", |it| or_blank(&it.backend))
+        .text("ID", |it| &it.id)
+        .text("CONDITION", |it| if is_slow(it) { "SLOW" } else { "" })
+        .unless_empty()
+        .to_string();
     for disk in disks {
-        let is_slow = conditions
-            .iter()
-            .any(|it| it.cause == Cause::SlowDisk && it.is_problem() && it.subject.name == disk.id);
-        let state = match (&disk.failure, &disk.backend, disk.fullness) {
-            (Some(_), _, _) => "FAILED",
-            (None, None, _) => "unknown",
-            _ if disk.draining => "draining",
-            (None, Some(_), DiskFullness::Room) => "healthy",
-            (None, Some(_), DiskFullness::NearlyFull) => "NEARLY FULL",
-            (None, Some(_), DiskFullness::Full) => "FULL",
-        };
-        table.row([
-            disk.node.clone(),
-            disk.path.clone(),
-            state.to_owned(),
-            size::show(disk.capacity_bytes),
-            disk.used_bytes.map(size::show).unwrap_or_default(),
-            disk.available_bytes.or(disk.free_bytes).map(size::show).unwrap_or_default(),
-            disk.other_bytes.map(size::show).unwrap_or_default(),
-            disk.used_percent.map(|percent| format!("{percent} %")).unwrap_or_default(),
-            disk.snapshot_bytes.map(size::show).unwrap_or_default(),
-            disk.replicas.to_string(),
-            disk.shards.map(|count| count.to_string()).unwrap_or_default(),
-            disk.tags.join(","),
-            disk.backend.clone().unwrap_or_default(),
-            disk.id.clone(),
-            if is_slow { "SLOW".to_owned() } else { String::new() },
-        ]);
-    }
-    table.drop_if_empty("SNAPSHOTS");
-    table.drop_if_empty("SHARDS");
-    table.drop_if_empty("CONDITION");
-    let mut text = table.to_string();
-    for disk in disks {
-        for note in
-            [disk.failure.clone(), warning(disk), disk.space_warning.clone()].into_iter().flatten()
-        {
-            text += &format!("{} on {}: {}\n", printable(&disk.path), disk.node, printable(&note));
+        for note in disk.failure.iter().chain(&warning(disk)).chain(&disk.space_warning) {
+            text += &format!("{} on {}: {}\n", printable(&disk.path), disk.node, printable(note));
         }
     }
     text

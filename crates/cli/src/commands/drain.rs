@@ -18,8 +18,8 @@ const STALLED_MAX: Duration = Duration::from_secs(15 * 60);
 /// How long a disk may be reported as stalled while it deletes its old replicas. The kernel retries
 /// a lost command within this time.
 const HUNG_MAX: Duration = Duration::from_secs(30);
-/// The most volumes that one line names.
-const NAMED_MAX: usize = 5;
+/// The most rebuilds whose progress one line shows.
+const REBUILDS_MAX: usize = 5;
 
 /// The last step of a disk's drain.
 const DELETING: &str = "deleting the old replicas";
@@ -132,7 +132,7 @@ async fn data_left(
     }
     let mut left = Vec::from_iter(listed("moving the replicas", &held));
     let rebuilds = held.iter().filter(|volume| volume.replicas.iter().any(|copy| !copy.voter));
-    for volume in rebuilds.take(NAMED_MAX) {
+    for volume in rebuilds.take(REBUILDS_MAX) {
         // Only the status of a single volume has progress. The volume may be deleted by now.
         let Ok(now) = client.volume(&volume.name).await else { continue };
         left.extend(now.replicas.iter().find_map(|copy| copy.fill.as_ref()).map(|fill| {
@@ -144,10 +144,8 @@ async fn data_left(
         DrainTarget::Node(node, _) => {
             let serves =
                 |volume: &&VolumeStatus| volume.attached.as_ref().is_some_and(|at| at.node == node);
-            left.extend(listed(
-                "moving the engines",
-                &volumes.iter().filter(serves).collect::<Vec<_>>(),
-            ));
+            let served: Vec<_> = volumes.iter().filter(serves).collect();
+            left.extend(listed("moving the engines", &served));
         }
         DrainTarget::Disk(id) if left.is_empty() => {
             let disks = client.disks().await?;
@@ -160,12 +158,8 @@ async fn data_left(
 }
 
 fn listed(what: &str, volumes: &[&VolumeStatus]) -> Option<String> {
-    let names: Vec<&str> = volumes.iter().take(NAMED_MAX).map(|held| held.name.as_str()).collect();
-    let more = match volumes.len() - names.len() {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    (!names.is_empty()).then(|| format!("{what} of {}{more}", names.join(", ")))
+    let names: Vec<_> = volumes.iter().map(|held| held.name.clone()).collect();
+    (!names.is_empty()).then(|| format!("{what} of {}", super::status::listed(&names)))
 }
 
 /// Describes the clients that would be disconnected if the node were removed.

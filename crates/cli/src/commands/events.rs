@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_api::types::Event;
 use holdfast_types::text::printable;
-use std::{process::ExitCode, time::Duration};
+use std::time::Duration;
 
 /// The polling interval of `--watch`.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -18,7 +18,7 @@ pub(crate) async fn run(
     watch: bool,
     api: &ApiArgs,
     output: Output,
-) -> Result<ExitCode, Failure> {
+) -> Result<(), Failure> {
     let client = api.client().await?;
     let mut events = client.events(0).await?;
     let mut skipped = events.len().saturating_sub(last);
@@ -27,7 +27,7 @@ pub(crate) async fn run(
         let text: String = events.iter().skip(skipped).map(|event| line(event, output)).collect();
         let read = print_more(|out| out.write_all(text.as_bytes()))?;
         if !watch || read.is_break() {
-            return Ok(ExitCode::SUCCESS);
+            return Ok(());
         }
         skipped = 0;
         // Successive queries overlap, so events that were already printed are filtered out.

@@ -2,7 +2,7 @@
 
 use super::show;
 use crate::{
-    args::{ApiArgs, Output, time},
+    args::{CallArgs, time},
     failure::Failure,
 };
 use holdfast_api::{
@@ -10,20 +10,14 @@ use holdfast_api::{
     types::{Explanation, Measurement, Severity},
 };
 use holdfast_types::text::printable;
-use std::process::ExitCode;
 
 /// The width at which sentences are wrapped.
 pub(super) const WIDTH: usize = 100;
 
 /// Explains a volume, or the cluster if `volume` is absent.
-pub(crate) async fn run(
-    volume: Option<&str>,
-    api: &ApiArgs,
-    output: Output,
-) -> Result<ExitCode, Failure> {
-    let explanation = fetch(&api.client().await?, volume).await?;
-    show(&explanation, output, |explanation| text(explanation, WIDTH))?;
-    Ok(ExitCode::SUCCESS)
+pub(crate) async fn run(volume: Option<&str>, call: &CallArgs) -> Result<(), Failure> {
+    let explanation = fetch(&call.client().await?, volume).await?;
+    show(&explanation, call.output, |explanation| text(explanation, WIDTH))
 }
 
 pub(super) async fn fetch(

@@ -5,30 +5,25 @@ use crate::{
     args::{ClientCommand, DurationArg, GrantCommand, TokenCommand},
     failure::Failure,
     print::remark,
-    table::Table,
+    table::{Table, or_blank},
 };
 use holdfast_api::{
     GrantKind,
     types::{CreateClient, CreateToken, GrantStatus, NewClient, Reason, Role},
 };
 use holdfast_io::crashsafe;
-use std::{
-    fs::DirBuilder, io, os::unix::fs::DirBuilderExt as _, path::Path, process::ExitCode, slice,
-};
+use std::{fs::DirBuilder, io, os::unix::fs::DirBuilderExt as _, path::Path, slice};
 
 fn lasts_s(expires: Option<DurationArg>) -> Option<u64> {
     expires.map(|DurationArg(ms)| if ms == u64::MAX { 0 } else { ms.div_ceil(1000) })
 }
 
-pub(crate) async fn token(command: TokenCommand) -> Result<ExitCode, Failure> {
+pub(crate) async fn token(command: TokenCommand) -> Result<(), Failure> {
     match command {
         TokenCommand::Create { name, role, volume, node, expires, call } => {
             let (role, volume, lasts_s) = (role.into(), volume.map(Into::into), lasts_s(expires));
-            let new = call
-                .client()
-                .await?
-                .create_token(&CreateToken { name, role, volume, lasts_s, node, hash: None })
-                .await?;
+            let create = CreateToken { name, role, volume, lasts_s, node, hash: None };
+            let new = call.client().await?.create_token(&create).await?;
             show(&new, call.output, |new| format!("{}\n", new.token.0))?;
             let (name, expires) =
                 (new.grant.name, new.grant.expires.unwrap_or_else(|| "never".to_owned()));
@@ -43,10 +38,10 @@ pub(crate) async fn token(command: TokenCommand) -> Result<ExitCode, Failure> {
         }
         TokenCommand::Other(command) => other(GrantKind::Token, command).await?,
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
-pub(crate) async fn client(command: ClientCommand) -> Result<ExitCode, Failure> {
+pub(crate) async fn client(command: ClientCommand) -> Result<(), Failure> {
     match command {
         ClientCommand::Create { name, volume, read_only, expires, out, call } => {
             let (volumes, lasts_s) =
@@ -63,7 +58,7 @@ pub(crate) async fn client(command: ClientCommand) -> Result<ExitCode, Failure> 
         }
         ClientCommand::Other(command) => other(GrantKind::Client, command).await?,
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Writes a client's files under the names that QEMU and libnbd expect.
@@ -81,7 +76,7 @@ pub(super) fn write_certificates(dir: &Path, client: &NewClient) -> io::Result<(
 
 async fn other(kind: GrantKind, command: GrantCommand) -> Result<(), Failure> {
     match command {
-        GrantCommand::List { call } => {
+        GrantCommand::List(call) => {
             show(&call.client().await?.grants(kind).await?, call.output, |all| table(all))
         }
         GrantCommand::Revoke { name, api } => {
@@ -94,20 +89,18 @@ async fn other(kind: GrantKind, command: GrantCommand) -> Result<(), Failure> {
 }
 
 fn table(grants: &[GrantStatus]) -> String {
-    let mut table =
-        Table::new(&["NAME", "ROLE", "VOLUMES", "GENERATION", "CREATED", "EXPIRES", "NODE"], &[3]);
-    for grant in grants {
-        let access = if grant.read_only { "read-only" } else { "read-write" };
-        let expires = grant.expires.as_deref().unwrap_or("never");
-        table.row([
-            grant.name.clone(),
-            grant.role.map_or(access, Role::as_str).to_owned(),
-            grant.volumes.join(","),
-            grant.generation.to_string(),
-            grant.created.clone(),
-            format!("{expires}{}", if grant.expired { " (expired)" } else { "" }),
-            grant.node.clone().unwrap_or_default(),
-        ]);
-    }
-    table.to_string()
+    let access = |it: &GrantStatus| if it.read_only { "read-only" } else { "read-write" };
+    let expires = |it: &GrantStatus| {
+        let time = it.expires.as_deref().unwrap_or("never");
+        format!("{time}{}", if it.expired { " (expired)" } else { "" })
+    };
+    Table::of(grants)
+        .text("NAME", |it| &it.name)
+        .text("ROLE", |it| it.role.map_or(access(it), Role::as_str))
+        .text("VOLUMES", |it| it.volumes.join(","))
+        .number("GENERATION", |it| it.generation)
+        .text("CREATED", |it| &it.created)
+        .text("EXPIRES", expires)
+        .text("NODE", |it| or_blank(&it.node))
+        .to_string()
 }

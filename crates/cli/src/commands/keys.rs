@@ -5,14 +5,13 @@ use crate::{
     args::KeysCommand,
     failure::Failure,
     print::{print, remark},
-    table::Table,
+    table::{Table, or_blank},
 };
 use holdfast_api::{GrantKind, types::Rewrapped};
-use std::process::ExitCode;
 
-pub(crate) async fn run(command: KeysCommand) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(command: KeysCommand) -> Result<(), Failure> {
     match command {
-        KeysCommand::Secure { call } => {
+        KeysCommand::Secure(call) => {
             let secured = call.client().await?.secure_cluster().await?;
             show(&secured, call.output, |it| {
                 it.token.iter().map(|token| format!("{}\n", token.0)).collect()
@@ -30,7 +29,7 @@ pub(crate) async fn run(command: KeysCommand) -> Result<ExitCode, Failure> {
             );
             secured.security.warnings.iter().for_each(|warning| remark(warning));
         }
-        KeysCommand::RotateKeys { call } => {
+        KeysCommand::RotateKeys(call) => {
             let client = call.client().await?;
             let held =
                 [client.grants(GrantKind::Token).await?, client.grants(GrantKind::Client).await?];
@@ -50,7 +49,7 @@ pub(crate) async fn run(command: KeysCommand) -> Result<ExitCode, Failure> {
                 ));
             }
         }
-        KeysCommand::Rewrap { call } => {
+        KeysCommand::Rewrap(call) => {
             let all = call.client().await?.rewrap().await?;
             show(&all, call.output, |all| table(all))?;
             if let Some(cause) = all.iter().find_map(|it| it.failure.as_ref()) {
@@ -60,25 +59,19 @@ pub(crate) async fn run(command: KeysCommand) -> Result<ExitCode, Failure> {
                 .into());
             }
         }
-        KeysCommand::Authority { api } => {
-            let none =
-                || "the cluster is not secure; run `holdfast cluster secure` first".to_owned();
-            let authority =
-                api.client().await?.status().await?.security.authority.ok_or_else(none)?;
+        KeysCommand::Authority(api) => {
+            let none = "the cluster is not secure; run `holdfast cluster secure` first";
+            let authority = api.client().await?.status().await?.security.authority.ok_or(none)?;
             print(|out| out.write_all(authority.as_bytes()))?;
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn table(all: &[Rewrapped]) -> String {
-    let mut table = Table::new(&["VOLUME", "WRAPPED BY", "FAILURE"], &[]);
-    for it in all {
-        table.row([
-            it.volume.clone(),
-            it.wrapped_by.clone(),
-            it.failure.clone().unwrap_or_default(),
-        ]);
-    }
-    table.to_string()
+    Table::of(all)
+        .text("VOLUME", |it| &it.volume)
+        .text("WRAPPED BY", |it| &it.wrapped_by)
+        .text("FAILURE", |it| or_blank(&it.failure))
+        .to_string()
 }

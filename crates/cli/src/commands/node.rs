@@ -10,23 +10,19 @@ use crate::{
     args::{ApiArgs, CallArgs, TagList, values::host_and_port},
     failure::Failure,
     print::remark,
-    table::Table,
+    table::{Table, or_blank},
 };
 use clap::Subcommand;
-use holdfast_api::client::Client;
-use holdfast_api::types::{
-    ChangeTags, JoinCluster, NodeDuty, NodeRole, NodeStatus, Reason, SetDuty,
+use holdfast_api::{
+    client::{Client, ClientError},
+    types::{ChangeTags, JoinCluster, NodeDuty, NodeRole, NodeStatus, Reason, SetDuty},
 };
-use std::process::ExitCode;
 
 /// `holdfast node list|join|cordon|uncordon|drain|tag|untag|remove`
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// List the nodes of the cluster.
-    List {
-        #[command(flatten)]
-        call: CallArgs,
-    },
+    List(CallArgs),
     /// Make the contacted node join a cluster.
     Join {
         /// The --listen or --advertise address of any node in that cluster.
@@ -38,7 +34,6 @@ pub(crate) enum NodeCommand {
     /// Stop placing new replicas on a node. Its existing replicas stay.
     Cordon {
         /// The node's name or id.
-        #[arg(value_name = "NODE")]
         node: String,
         #[command(flatten)]
         api: ApiArgs,
@@ -47,7 +42,6 @@ pub(crate) enum NodeCommand {
     #[command(visible_alias = "undrain")]
     Uncordon {
         /// The node's name or id.
-        #[arg(value_name = "NODE")]
         node: String,
         #[command(flatten)]
         api: ApiArgs,
@@ -59,7 +53,6 @@ pub(crate) enum NodeCommand {
     /// the node are not disconnected.
     Drain {
         /// The node's name or id.
-        #[arg(value_name = "NODE")]
         node: String,
         /// Start the drain and return immediately.
         #[arg(long)]
@@ -73,7 +66,6 @@ pub(crate) enum NodeCommand {
     /// Tag a node and all its disks. Volumes can require tags for their replicas.
     Tag {
         /// The node's name or id.
-        #[arg(value_name = "NODE")]
         node: String,
         /// Tags, such as ssd or room-2.
         #[arg(value_name = "TAG", required = true)]
@@ -84,7 +76,6 @@ pub(crate) enum NodeCommand {
     /// Remove tags from a node. Replicas of volumes that require them move away.
     Untag {
         /// The node's name or id.
-        #[arg(value_name = "NODE")]
         node: String,
         /// The tags to remove.
         #[arg(value_name = "TAG", required = true)]
@@ -98,7 +89,6 @@ pub(crate) enum NodeCommand {
     /// hold one.
     Remove {
         /// The node's name or id.
-        #[arg(value_name = "NODE")]
         node: String,
         /// The node is permanently lost: also drop its non-voting replicas. For a restricted node,
         /// detach its volumes.
@@ -113,9 +103,9 @@ pub(crate) enum NodeCommand {
 }
 
 /// Runs a subcommand.
-pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(command: &NodeCommand) -> Result<(), Failure> {
     match command {
-        NodeCommand::List { call } => {
+        NodeCommand::List(call) => {
             show(&call.client().await?.nodes().await?, call.output, |found| nodes(found))?;
         }
         NodeCommand::Join { seed, call } => {
@@ -123,18 +113,12 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
             show(&call.client().await?.join(&join).await?, call.output, |found| nodes(found))?;
         }
         NodeCommand::Cordon { node, api } => {
-            api.client()
-                .await?
-                .set_scheduling_state(node, &SetDuty { duty: NodeDuty::Cordoned })
-                .await?;
+            set_duty(&api.client().await?, node, NodeDuty::Cordoned).await?;
         }
         NodeCommand::Uncordon { node, api } => {
             let client = api.client().await?;
             let before = find(&client, node).await?;
-            unless_gone(
-                client.set_scheduling_state(node, &SetDuty { duty: NodeDuty::Full }).await,
-                &[Reason::NoNode],
-            )?;
+            unless_gone(set_duty(&client, node, NodeDuty::Full).await, &[Reason::NoNode])?;
             if before.is_some_and(|before| before.duty == NodeDuty::Full) {
                 nothing_to_do(&format!("node {node} was not cordoned"));
             }
@@ -146,8 +130,7 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
         NodeCommand::Drain { node, no_wait, call, .. } => {
             let client = call.client().await?;
             warn_of_cost(client.preview_drain(node).await.ok());
-            let drains =
-                client.set_scheduling_state(node, &SetDuty { duty: NodeDuty::Draining }).await?;
+            let drains = set_duty(&client, node, NodeDuty::Draining).await?;
             if !no_wait {
                 drain::wait(&client, DrainTarget::Node(&drains.name, &drains.id)).await?;
             }
@@ -176,7 +159,11 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
             }
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
+}
+
+async fn set_duty(client: &Client, node: &str, duty: NodeDuty) -> Result<NodeStatus, ClientError> {
+    client.set_scheduling_state(node, &SetDuty { duty }).await
 }
 
 /// The node with this name or id.
@@ -198,41 +185,33 @@ pub(super) fn words(tags: &[TagList]) -> Vec<String> {
 
 /// A row for each node.
 pub(super) fn nodes(nodes: &[NodeStatus]) -> String {
-    let mut table = Table::new(
-        &["NODE", "ZONE", "TAGS", "ROLE", "STATE", "VERSION", "PEER", "API", "NBD", "ISCSI", "ID"],
-        &[],
-    );
-    for node in nodes {
-        let role = match node.role {
-            NodeRole::Leader => "leader",
-            NodeRole::Voter => "voter",
-            NodeRole::Learner => "learner",
-            NodeRole::None if node.restricted => "restricted",
-            NodeRole::None if node.compute => "compute",
-            NodeRole::None => "none",
-        };
-        table.row([
-            node.name.clone(),
-            node.zone.clone(),
-            node.tags.join(","),
-            role.to_owned(),
-            state(node),
-            node.version.clone().unwrap_or_default(),
-            node.peer.clone(),
-            node.api.clone(),
-            node.nbd.clone(),
-            node.iscsi.clone(),
-            node.id.clone(),
-        ]);
-    }
-    let mut text = table.to_string();
+    let role = |node: &NodeStatus| match node.role {
+        NodeRole::Leader => "leader",
+        NodeRole::Voter => "voter",
+        NodeRole::Learner => "learner",
+        NodeRole::None if node.restricted => "restricted",
+        NodeRole::None if node.compute => "compute",
+        NodeRole::None => "none",
+    };
+    let mut text = Table::of(nodes)
+        .text("NODE", |it| &it.name)
+        .text("ZONE", |it| &it.zone)
+        .text("TAGS", |it| it.tags.join(","))
+        .text("ROLE", role)
+        .text("STATE", state)
+        .text("VERSION", |it| or_blank(&it.version))
+        .text("PEER", |it| &it.peer)
+        .text("API", |it| &it.api)
+        .text("NBD", |it| &it.nbd)
+        .text("ISCSI", |it| &it.iscsi)
+        .text("ID", |it| &it.id)
+        .to_string();
     for node in nodes {
         for error in node.error.iter().chain(&node.metadata_fault) {
             text += &format!("{}: {error}\n", node.name);
         }
     }
-    text += &voter_warning(nodes).unwrap_or_default();
-    text
+    text + &or_blank(voter_warning(nodes))
 }
 
 /// Returns a warning if any voter of the metadata group is not working.

@@ -6,29 +6,18 @@ use holdfast_types::size;
 
 /// Formats the planned moves, and the replicas that cannot move.
 pub(super) fn moves(plan: &MovePlan) -> String {
-    let mut text = String::new();
-    if plan.moves.is_empty() {
-        text += "nothing moves\n";
-    } else {
-        let mut table = Table::new(&["VOLUME", "FROM", "TO", "COPIES", "FREES", "REASON"], &[3, 4]);
-        for step in &plan.moves {
-            table.row([
-                step.volume.clone(),
-                step.from.clone(),
-                step.to.clone(),
-                size::show(step.bytes),
-                step.freed_bytes.map(size::show).unwrap_or_default(),
-                step.why.clone(),
-            ]);
-        }
-        let bytes = plan.moves.iter().map(|step| step.bytes).sum();
-        text += &table.to_string();
-        let count = match plan.moves.len() {
-            1 => "1 replica".to_owned(),
-            many => format!("{many} replicas"),
-        };
-        text += &format!("{count}, {}\n", size::show(bytes));
-    }
+    let table = Table::of(&plan.moves)
+        .text("VOLUME", |it| &it.volume)
+        .text("FROM", |it| &it.from)
+        .text("TO", |it| &it.to)
+        .size("COPIES", |it| it.bytes)
+        .size("FREES", |it| it.freed_bytes)
+        .text("REASON", |it| &it.why);
+    let total = size::show(plan.moves.iter().map(|step| step.bytes).sum());
+    let mut text = match plan.moves.len() as u64 {
+        0 => "nothing moves\n".to_owned(),
+        count => format!("{table}{}, {total}\n", super::counted(count, "replica")),
+    };
     text.extend(plan.warning.iter().map(|warning| format!("warning: {warning}\n")));
     for stuck in &plan.stuck {
         text += &(obstacle(stuck) + "\n");

@@ -1,7 +1,11 @@
 //! `holdfast volume recover`
 
 use super::show;
-use crate::{commands::volume::RecoverArgs, failure::Failure, table::Table};
+use crate::{
+    commands::volume::RecoverArgs,
+    failure::Failure,
+    table::{Table, or_blank},
+};
 use holdfast_api::types::{Changed, RecoverVolume, Recovery, RemainingReplica, VolumeStatus};
 use holdfast_types::advice;
 use std::fmt::Write;
@@ -28,37 +32,31 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<Option<Changed>, Failure> 
 }
 
 fn table(recovery: &Recovery, volume: &VolumeStatus) -> String {
-    let headings =
-        ["REPLICA ON", "ROLE", "REACHABLE", "EPOCH", "LAST LSN", "COMMITTED", "LOG", "DISK", "ID"];
-    let mut table = Table::new(&headings, &[3, 4, 5]);
-    let number = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
-    for replica in &recovery.replicas {
-        let log = replica.log_whole.map(|whole| match whole {
+    let log = |replica: &RemainingReplica| {
+        replica.log_whole.map(|whole| match whole {
             _ if replica.diverged => "diverged",
             _ if replica.rolled_back => "rolled-back",
             true => "intact",
             false => "damaged",
-        });
-        let role = match (replica.voter, replica.unlisted) {
-            (true, _) => "voter",
-            (false, false) => "learner",
-            (false, true) => "unlisted",
-        };
-        table.row([
-            replica.node.clone(),
-            role.to_owned(),
-            if replica.error.is_none() { "yes" } else { "no" }.to_owned(),
-            number(replica.last_epoch),
-            number(replica.last_lsn),
-            number(replica.commit_lsn),
-            log.unwrap_or_default().to_owned(),
-            replica.disk.clone(),
-            replica.id.clone(),
-        ]);
-    }
-    let mut out = table.to_string();
+        })
+    };
+    let role = |replica: &RemainingReplica| match (replica.voter, replica.unlisted) {
+        (true, _) => "voter",
+        (false, false) => "learner",
+        (false, true) => "unlisted",
+    };
+    let table = Table::of(&recovery.replicas)
+        .text("REPLICA ON", |it| &it.node)
+        .text("ROLE", role)
+        .text("REACHABLE", |it| if it.error.is_none() { "yes" } else { "no" })
+        .number("EPOCH", |it| or_blank(it.last_epoch))
+        .number("LAST LSN", |it| or_blank(it.last_lsn))
+        .number("COMMITTED", |it| or_blank(it.commit_lsn))
+        .text("LOG", |it| or_blank(log(it)))
+        .text("DISK", |it| &it.disk)
+        .text("ID", |it| &it.id);
+    let mut out = format!("{table}\nvolume {}: {}\n", recovery.volume, recovery.reason);
     // Writing to a String cannot fail.
-    let _ = writeln!(out, "\nvolume {}: {}", recovery.volume, recovery.reason);
     for replica in &recovery.replicas {
         let _ = writeln!(out, "  {}: {}", replica.node, describe_outcome(replica, recovery));
     }

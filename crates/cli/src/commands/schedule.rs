@@ -1,6 +1,6 @@
 //! The `schedule` subcommands of snapshots, backups and drills.
 
-use super::{backup::connect, labels, show, unless_gone};
+use super::{backup::connect, failing, labels, show, unless_gone};
 use crate::{
     args::{
         schedule::{KeepArgs, ScheduleCommand, Scope, WhenArgs},
@@ -8,14 +8,13 @@ use crate::{
     },
     failure::Failure,
     print::remark,
-    table::Table,
+    table::{Table, or_blank},
 };
 use holdfast_api::{
     client::{Client, ClientError},
     types::{PutSchedule, Reason, ScheduleDetail, SetBackupSchedule, SetSchedule, VolumeFilter},
 };
 use holdfast_meta::ScheduleAction::{self, Backup, Drill, Snapshot};
-use holdfast_types::text::printable;
 use holdfast_values::selector::{self, Selector};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{slice, time::Duration};
@@ -100,9 +99,7 @@ fn times(name: &str, when: &WhenArgs) -> Result<(Option<u64>, Option<String>), F
     let days = match (name, when.at) {
         ("hourly", None) => return Ok((None, Some("0 * * * *".to_owned()))),
         ("hourly", Some(_)) => {
-            return Err(Failure::usage(
-                "an hourly schedule has no time of day; use --cron".to_owned(),
-            ));
+            return Err(Failure::usage("an hourly schedule has no time of day; use --cron"));
         }
         ("weekly", _) => "* * MON",
         ("monthly", _) => "1 * *",
@@ -138,11 +135,10 @@ async fn set(
     };
     let name = put.name;
     match put.target {
-        Some(target) => widen(
-            client
-                .set_backup_schedule(volume, &SetBackupSchedule { name, target, interval_s, keep })
-                .await?,
-        ),
+        Some(target) => {
+            let set = SetBackupSchedule { name, target, interval_s, keep };
+            widen(client.set_backup_schedule(volume, &set).await?)
+        }
         None => widen(client.set_schedule(volume, &SetSchedule { name, interval_s, keep }).await?),
     }
 }
@@ -238,58 +234,45 @@ async fn stored_selector(
 
 fn table(action: ScheduleAction, schedules: &[ScheduleDetail]) -> String {
     let last = if action == Backup { "LAST BACKUP" } else { "LAST" };
-    let headings = [
-        "VOLUME",
-        "SCHEDULE",
-        "SELECTOR",
-        "TARGET",
-        "EVERY",
-        "CRON",
-        "ZONE",
-        "KEEP",
-        "SNAPSHOTS",
-        last,
-        "NEXT",
-    ];
-    let (mut table, mut errors) = (Table::new(&headings, &[7, 8]), Vec::new());
     let shown = |text: &Option<String>, at_ms: Option<u64>| match action {
-        Snapshot => text.clone().unwrap_or_default(),
-        Backup | Drill => at_ms.map(time::show).unwrap_or_default(),
+        Snapshot => or_blank(text),
+        Backup | Drill => or_blank(at_ms.map(time::show)),
     };
-    for it in schedules {
-        let options = &it.options;
-        let every = humantime::format_duration(Duration::from_secs(it.interval_s));
-        let keep = [
-            (Some(it.keep).filter(|count| *count > 0), ""),
-            (options.keep_daily, " daily"),
-            (options.keep_weekly, " weekly"),
-            (options.keep_monthly, " monthly"),
-        ];
-        let keep = keep.into_iter().filter_map(|(count, unit)| Some(format!("{}{unit}", count?)));
-        table.row([
-            if it.volume.is_empty() { "*".to_owned() } else { it.volume.clone() },
-            it.name.clone(),
-            selector::show(&options.selector),
-            it.target.clone().unwrap_or_default(),
-            if options.cron.is_none() { every.to_string() } else { String::new() },
-            options.cron.clone().unwrap_or_default(),
-            options
-                .time_zone
-                .clone()
-                .or(options.cron.as_ref().map(|_| "UTC".to_owned()))
-                .unwrap_or_default(),
-            keep.collect::<Vec<_>>().join(", "),
-            it.snapshots.map(|count| count.to_string()).unwrap_or_default(),
-            shown(&it.last, it.last_ms),
-            shown(&it.next, it.next_ms),
-        ]);
-        errors.extend(
-            it.error
-                .iter()
-                .map(|error| format!("FAILING: {}: {}\n", printable(&it.volume), printable(error))),
-        );
-    }
-    headings[2..9].iter().for_each(|heading| table.drop_if_empty(heading));
+    let every =
+        |it: &ScheduleDetail| humantime::format_duration(Duration::from_secs(it.interval_s));
+    let default_zone = |it: &ScheduleDetail| if it.options.cron.is_some() { "UTC" } else { "" };
+    let table = Table::of(schedules)
+        .text("VOLUME", |it| if it.volume.is_empty() { "*" } else { &it.volume })
+        .text("SCHEDULE", |it| &it.name)
+        .text("SELECTOR", |it| selector::show(&it.options.selector))
+        .unless_empty()
+        .text("TARGET", |it| or_blank(&it.target))
+        .unless_empty()
+        .text("EVERY", |it| or_blank(it.options.cron.is_none().then(|| every(it))))
+        .unless_empty()
+        .text("CRON", |it| or_blank(&it.options.cron))
+        .unless_empty()
+        .text("ZONE", |it| it.options.time_zone.as_deref().unwrap_or(default_zone(it)))
+        .unless_empty()
+        .number("KEEP", retention)
+        .unless_empty()
+        .number("SNAPSHOTS", |it| or_blank(it.snapshots))
+        .unless_empty()
+        .text(last, |it| shown(&it.last, it.last_ms))
+        .text("NEXT", |it| shown(&it.next, it.next_ms));
+    let errors = schedules.iter().filter_map(|it| Some(failing(&it.volume, it.error.as_ref()?)));
+    let mut errors: Vec<_> = errors.collect();
     errors.dedup();
     table.to_string() + &errors.concat()
+}
+
+fn retention(schedule: &ScheduleDetail) -> String {
+    let counts = [
+        (Some(schedule.keep).filter(|count| *count > 0), ""),
+        (schedule.options.keep_daily, " daily"),
+        (schedule.options.keep_weekly, " weekly"),
+        (schedule.options.keep_monthly, " monthly"),
+    ];
+    let parts = counts.into_iter().filter_map(|(count, unit)| Some(format!("{}{unit}", count?)));
+    parts.collect::<Vec<_>>().join(", ")
 }

@@ -23,14 +23,13 @@ use holdfast_api::{
 };
 use holdfast_meta::ScheduleAction;
 use holdfast_values::trim;
-use std::process::ExitCode;
 
 /// The refusals that mean that a snapshot does not exist.
 const GONE: &[Reason] = &[Reason::NoSnapshot, Reason::NoVolume];
 const WITH_USAGE: SnapshotDetail = SnapshotDetail { usage: true };
 
 /// Runs a subcommand.
-pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(command: &SnapshotCommand) -> Result<(), Failure> {
     match command {
         SnapshotCommand::Create(args) => create::run(args).await?,
         SnapshotCommand::List { volume, labels, usage, call } => {
@@ -101,7 +100,7 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
             if !accept_data_loss && found.volume_deleted {
                 let message = "the snapshot's volume was deleted; clone the snapshot instead \
                      (holdfast volume clone), or undelete the volume if it is in the trash";
-                return Err(message.to_owned().into());
+                return Err(message.into());
             }
             if !accept_data_loss {
                 let SnapshotStatus { volume, created, .. } = found;
@@ -127,7 +126,7 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
             schedule::run(ScheduleAction::Snapshot, command, |keep| (None, *keep)).await?
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 async fn add_usage(client: &Client, snapshots: &mut [SnapshotStatus]) -> Result<(), Failure> {
@@ -148,7 +147,7 @@ async fn diff(
     target: &SnapshotRef,
 ) -> Result<SnapshotDiff, Failure> {
     if base.is_some_and(|base| base.volume() != target.volume()) {
-        return Err(Failure::usage("both snapshots must be of the same volume".to_owned()));
+        return Err(Failure::usage("both snapshots must be of the same volume"));
     }
     let mut all = SnapshotDiff { next_offset: Some(0), ..SnapshotDiff::default() };
     while let Some(offset) = all.next_offset {

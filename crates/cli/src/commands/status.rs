@@ -3,16 +3,13 @@
 use super::{
     backup::summary, counted, disk::disks_with, node::nodes, show, volume_tables::volumes,
 };
-use crate::{
-    args::{ApiArgs, Output},
-    failure::Failure,
-};
+use crate::{args::CallArgs, failure::Failure};
 use holdfast_api::types::{
     Cause, Condition, ConditionSource, DiskFullness, HealthState, Status, SubjectKind, Transfer,
     VolumePhase, VolumeState,
 };
 use holdfast_types::text::printable;
-use std::{collections::BTreeSet, fmt::Write, process::ExitCode};
+use std::collections::BTreeSet;
 
 /// The most names that the verdict lists for one kind of problem.
 const NAMED_MAX: usize = 5;
@@ -23,87 +20,73 @@ const EXPLAIN_HINT: &str = "Run `holdfast explain [VOLUME]` for the cause and wh
 const RESTRICTED_HINT: &str = "Run `holdfast explain [VOLUME]` on a storage node for the cause.";
 
 /// Fetches and prints the cluster's status.
-pub(crate) async fn run(api: &ApiArgs, output: Output) -> Result<ExitCode, Failure> {
-    let client = api.client().await?;
+pub(crate) async fn run(call: &CallArgs) -> Result<(), Failure> {
+    let client = call.client().await?;
     let status = client.status().await?;
-    let transfers = summary::transfers(&client, &status.volumes, output).await;
-    show(&status, output, |status| table(status, &transfers))?;
+    let transfers = summary::transfers(&client, &status.volumes, call.output).await;
+    show(&status, call.output, |status| table(status, &transfers))?;
     let recovered = status.volumes.iter().filter(|it| super::labels::is_unconfirmed(it));
     super::labels::remark_unconfirmed(recovered.map(|it| &it.name));
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn table(status: &Status, transfers: &[Transfer]) -> String {
-    let cluster = &status.cluster;
-    let mut out = match &cluster.id {
-        Some(id) => format!("{}\n\ncluster {id}", verdict(status)),
-        None => format!("{}\n\nno cluster yet: this node is still starting", verdict(status)),
+    let (cluster, security) = (&status.cluster, &status.security);
+    let name = match &cluster.id {
+        Some(id) => format!("cluster {id}"),
+        None => "no cluster yet: this node is still starting".to_owned(),
     };
-    // Writing to a String cannot fail.
-    let _ = match &cluster.leader {
-        Some(leader) => writeln!(out, ", led by {leader}"),
-        None => writeln!(out, ", without a leader"),
-    };
-    let _ =
-        writeln!(out, "reported by {} ({}), holdfast {}", status.name, status.node, status.version);
+    let leader = cluster.leader.as_ref().map(|leader| format!("led by {leader}"));
+    let mut out = format!(
+        "{}\n\n{name}, {}\n",
+        verdict(status),
+        leader.as_deref().unwrap_or("without a leader")
+    );
+    out += &format!("reported by {} ({}), holdfast {}\n", status.name, status.node, status.version);
     out.extend(status.feature_level.as_ref().map(super::cluster::feature_level));
+    let note = |label: &str, it: &Condition| {
+        format!("{label}: {} {}\n", printable(&it.summary), printable(&it.remedy))
+    };
     let of_volumes = status.volumes.iter().flat_map(|volume| &volume.conditions);
-    for change in of_volumes.filter(|it| it.cause == Cause::Upgrade) {
-        let _ =
-            writeln!(out, "UPGRADE: {} {}", printable(&change.summary), printable(&change.remedy));
-    }
-    for note in status.conditions.iter().flatten().filter(|it| it.cause == Cause::Orphans) {
-        let _ = writeln!(out, "UNLISTED: {} {}", printable(&note.summary), printable(&note.remedy));
-    }
+    out.extend(of_volumes.filter(|it| it.cause == Cause::Upgrade).map(|it| note("UPGRADE", it)));
+    let found = status.conditions.as_deref().unwrap_or_default();
+    out.extend(found.iter().filter(|it| it.cause == Cause::Orphans).map(|it| note("UNLISTED", it)));
     // A node with `--nbd-plain` accepts TLS too.
-    let tls = holdfast_node::uri::TlsPolicy { is_secure: status.security.secure, nbd_plain: false };
+    let tls = holdfast_node::uri::TlsPolicy { is_secure: security.secure, nbd_plain: false };
     for listener in &status.listeners {
         let listener =
             listener.strip_prefix("nbd://").map_or(listener.clone(), |it| tls.nbd_over_tcp(it));
-        let _ = writeln!(out, "listening at {listener}");
+        out += &format!("listening at {listener}\n");
     }
-    let security = &status.security;
     if security.secure {
-        let _ = writeln!(out, "secure, with keys of generation {}", security.generation);
+        out += &format!("secure, with keys of generation {}\n", security.generation);
     }
     if !security.waits_for.is_empty() {
-        let _ = writeln!(out, "a key change is waiting for {}", security.waits_for.join(", "));
+        out += &format!("a key change is waiting for {}\n", security.waits_for.join(", "));
     }
-    for warning in &security.warnings {
-        let _ = writeln!(out, "NOT SECURE: {warning}");
-    }
-    for warning in security.expiry_warnings.iter().take(NAMED_MAX) {
-        let _ = writeln!(out, "WARNING: {warning}");
-    }
+    out.extend(security.warnings.iter().map(|it| format!("NOT SECURE: {it}\n")));
+    let expiring = security.expiry_warnings.iter().take(NAMED_MAX);
+    out.extend(expiring.map(|it| format!("WARNING: {it}\n")));
     if let more @ 1.. = security.expiry_warnings.len().saturating_sub(NAMED_MAX) {
-        let _ = writeln!(
-            out,
-            "WARNING: {more} more; see `holdfast token list` and `holdfast client list`"
+        out += &format!(
+            "WARNING: {more} more; see `holdfast token list` and `holdfast client list`\n"
         );
     }
-    if let Some(stale) = &cluster.stale {
-        let _ = writeln!(out, "MAY BE OUT OF DATE: {stale}");
+    out.extend(cluster.stale.iter().map(|stale| format!("MAY BE OUT OF DATE: {stale}\n")));
+    out += &format!("\n{}\n{}", nodes(&status.nodes), disks_with(&status.disks, found));
+    for disk in status.disks.iter().filter(|it| it.recovery.as_ref().is_some_and(|it| it.suspect)) {
+        let cause = "at the last start, its write-ahead log may have lost acknowledged writes";
+        out += &format!("{} on {}: SUSPECT: {cause}\n", printable(&disk.path), disk.node);
     }
-    let _ = write!(out, "\n{}", nodes(&status.nodes));
-    let found = status.conditions.as_deref().unwrap_or_default();
-    let _ = write!(out, "\n{}", disks_with(&status.disks, found));
-    for disk in &status.disks {
-        if disk.recovery.as_ref().is_some_and(|recovery| recovery.suspect) {
-            let _ = writeln!(
-                out,
-                "{} on {}: SUSPECT: at the last start, its write-ahead log may have lost acknowledged writes",
-                printable(&disk.path),
-                disk.node
-            );
-        }
-    }
-    let _ = write!(out, "\n{}", volumes(&status.volumes, transfers, false));
-    out
+    format!("{out}\n{}", volumes(&status.volumes, transfers, false))
 }
 
 /// Its first line says that the cluster is healthy, or what is wrong with it.
 fn verdict(status: &Status) -> String {
-    let problems = problems(status).unwrap_or_else(|| problems_of_earlier_release(status));
+    let problems = match status.conditions {
+        Some(_) => by_category(status, conditions(status)),
+        None => problems_of_earlier_release(status),
+    };
     if !problems.is_empty() {
         let hint = if status.is_restricted() { RESTRICTED_HINT } else { EXPLAIN_HINT };
         return format!("NOT HEALTHY: {}\n{hint}{}", problems.join("; "), causes(status));
@@ -114,11 +97,6 @@ fn verdict(status: &Status) -> String {
         counted(status.disks.len() as u64, "disk"),
         counted(status.volumes.len() as u64, "volume")
     )
-}
-
-/// Each category of condition with its subjects, or `None` if the node reports no conditions.
-fn problems(status: &Status) -> Option<Vec<String>> {
-    status.conditions.is_some().then(|| by_category(status, conditions(status)))
 }
 
 fn conditions(status: &Status) -> impl Iterator<Item = &Condition> {
@@ -146,10 +124,8 @@ fn by_category<'a>(status: &Status, all: impl Iterator<Item = &'a Condition>) ->
     let mut groups: Vec<(&str, BTreeSet<String>)> = Vec::new();
     for condition in all.filter(|it| it.is_problem()) {
         let subject = &condition.subject;
-        let disk = status
-            .disks
-            .iter()
-            .find(|it| subject.kind == SubjectKind::Disk && it.id == subject.name);
+        let mut disks = status.disks.iter().filter(|_| subject.kind == SubjectKind::Disk);
+        let disk = disks.find(|it| it.id == subject.name);
         let name =
             disk.map_or_else(|| subject.name.clone(), |it| format!("{} on {}", it.path, it.node));
         match groups.iter_mut().find(|(category, _)| *category == condition.category) {

@@ -63,7 +63,7 @@ pub(crate) async fn run(args: &TopArgs) -> Result<ExitCode, Failure> {
     }
     if !std::io::stdout().is_terminal() {
         let message = "`holdfast top` needs a terminal; use `-o json` to print one sample";
-        return Err(Failure::usage(message.to_owned()));
+        return Err(Failure::usage(message));
     }
     // A wrong address or token is an ordinary error. Only later failures are retried.
     let screen = Screen::new(sample(&client, filter.clone()).await?);

@@ -10,13 +10,18 @@ pub(super) use export::{ImageExportArgs, export};
 pub(super) use import::{ImportArgs, import};
 
 use super::{device, grants::write_certificates, show, text_of};
-use crate::{args::Output, failure::Failure, print::remark};
+use crate::{
+    args::{Output, time},
+    failure::Failure,
+    print::remark,
+    table::or_blank,
+};
 use holdfast_api::{
     client::{ApiEndpoint, Client},
     types::{CreateClient, Status, VolumeStatus},
 };
 use holdfast_device::{DeviceSpec, Source};
-use holdfast_types::{VolumeId, text::printable};
+use holdfast_types::{VolumeId, size, text::printable};
 use serde::Serialize;
 use std::{
     io::{self, Write as _},
@@ -79,18 +84,43 @@ pub(super) fn temporary_name(purpose: &str) -> String {
     format!("{purpose}-{}-{:.8}", holdfast_device::now(), VolumeId::random().to_string())
 }
 
-/// Prints the result of an export, on standard error if the image has taken standard output.
-pub(super) fn report<T: Serialize>(
-    result: &T,
+/// The result of an export.
+#[derive(Serialize)]
+struct ExportedImage {
+    source: String,
+    image: String,
+    format: String,
+    compression: String,
+    size_bytes: u64,
+    /// The time of the exported state, if that comes from a backup target.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_ms: Option<u64>,
+}
+
+/// Completes an image and prints the result, on standard error if the image has taken standard
+/// output.
+pub(super) fn finish(
+    file: holdfast_image::Output,
+    path: &Path,
+    source: String,
+    size_bytes: u64,
+    time_ms: Option<u64>,
     output: Output,
-    is_stdout: bool,
-    table: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
+    let (format, compression) = (file.format.to_string(), file.compression.to_string());
+    let (image, is_stdout) = (path.display().to_string(), file.is_stdout());
+    file.finish().map_err(|error| failed("export to", path, error))?;
+    let exported = ExportedImage { source, image, format, compression, size_bytes, time_ms };
+    let describe = |it: &ExportedImage| {
+        let as_of = or_blank(time_ms.map(|ms| format!(" as of {}", time::show_exact(ms))));
+        let size = size::show(size_bytes);
+        format!("exported {} ({size}){as_of} to {}\n", it.source, printable(&it.image))
+    };
     if !is_stdout {
-        return show(result, output, table);
+        return show(&exported, output, describe);
     }
     // A closed standard error must not fail a complete export.
-    let _ = io::stderr().write_all(text_of(result, output, table)?.as_bytes());
+    let _ = io::stderr().write_all(text_of(&exported, output, describe)?.as_bytes());
     Ok(())
 }
 

@@ -2,22 +2,18 @@
 
 use super::show;
 use crate::{
-    args::{ApiArgs, Output},
+    args::CallArgs,
     failure::{DIFFERENT, Failure, INCOMPLETE},
     table::Table,
 };
 use holdfast_api::types::{Verdict, VerifyReport};
 use holdfast_meta::VolumeName;
-use std::{fmt::Write, process::ExitCode};
+use std::process::ExitCode;
 
 /// Compares a volume's replicas, and reports the result in the exit code.
-pub(crate) async fn run(
-    name: &VolumeName,
-    api: &ApiArgs,
-    output: Output,
-) -> Result<ExitCode, Failure> {
-    let report = api.client().await?.verify_volume(name.as_str()).await?;
-    show(&report, output, table)?;
+pub(crate) async fn run(name: &VolumeName, call: &CallArgs) -> Result<ExitCode, Failure> {
+    let report = call.client().await?.verify_volume(name.as_str()).await?;
+    show(&report, call.output, table)?;
     Ok(match report.verdict {
         Verdict::Identical => ExitCode::SUCCESS,
         Verdict::Different => ExitCode::from(DIFFERENT),
@@ -26,34 +22,25 @@ pub(crate) async fn run(
 }
 
 fn table(report: &VerifyReport) -> String {
-    let mut replicas = Table::new(&["REPLICA ON", "ROLE", "BLOCKS", "COMPARED", "ID"], &[2]);
-    for replica in &report.replicas {
-        replicas.row([
-            replica.node.clone(),
-            if replica.voter { "voter" } else { "learner" }.to_owned(),
-            replica.blocks.to_string(),
-            match &replica.error {
-                None => "yes".to_owned(),
-                Some(error) => format!("no: {error}"),
-            },
-            replica.id.clone(),
-        ]);
-    }
-    let mut out = replicas.to_string();
+    let mut out = Table::of(&report.replicas)
+        .text("REPLICA ON", |it| &it.node)
+        .text("ROLE", |it| if it.voter { "voter" } else { "learner" })
+        .number("BLOCKS", |it| it.blocks)
+        .text("COMPARED", |it| {
+            it.error.as_ref().map_or("yes".to_owned(), |why| format!("no: {why}"))
+        })
+        .text("ID", |it| &it.id)
+        .to_string();
     if !report.differences.is_empty() {
-        let mut table = Table::new(&["DIFFERS ON", "SLOT", "BLOCK", "HOW"], &[1, 2]);
-        for difference in &report.differences {
-            table.row([
-                difference.node.clone(),
-                difference.slot.to_string(),
-                difference.block.to_string(),
-                difference.what.clone(),
-            ]);
-        }
-        let _ = write!(out, "\n{table}");
+        let table = Table::of(&report.differences)
+            .text("DIFFERS ON", |it| &it.node)
+            .number("SLOT", |it| it.slot)
+            .number("BLOCK", |it| it.block)
+            .text("HOW", |it| &it.what);
+        out += &format!("\n{table}");
         let more = report.differences_found.saturating_sub(report.differences.len() as u64);
         if more > 0 {
-            let _ = writeln!(out, "and {more} more");
+            out += &format!("and {more} more\n");
         }
     }
     let verdict = match report.verdict {
@@ -61,11 +48,8 @@ fn table(report: &VerifyReport) -> String {
         Verdict::Different => format!("DIFFERENT: {} found", report.differences_found),
         Verdict::Incomplete => "incomplete: not all replicas could be compared".to_owned(),
     };
-    // Writing to a String cannot fail.
-    let _ = writeln!(
-        out,
-        "\nvolume {} at LSN {}: {} slots, {} blocks compared: {verdict}",
+    format!(
+        "{out}\nvolume {} at LSN {}: {} slots, {} blocks compared: {verdict}\n",
         report.volume, report.lsn, report.slots_compared, report.blocks_compared
-    );
-    out
+    )
 }

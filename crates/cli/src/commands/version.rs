@@ -1,13 +1,9 @@
 //! `holdfast version`
 
 use super::show;
-use crate::{
-    args::{ApiArgs, Output},
-    failure::Failure,
-};
+use crate::{args::CallArgs, failure::Failure};
 use holdfast_api::types::Version;
 use serde::Serialize;
-use std::process::ExitCode;
 
 #[derive(Serialize)]
 struct Versions {
@@ -19,9 +15,9 @@ struct Versions {
 
 /// Prints the program's version, and the node's if one answers. A missing node is an error only if
 /// the user named one.
-pub(crate) async fn run(api: &ApiArgs, output: Output) -> Result<ExitCode, Failure> {
-    let client = match api.given()? {
-        None => crate::endpoint::local_client(&api.dir.data_dir).await.unwrap_or_default(),
+pub(crate) async fn run(call: &CallArgs) -> Result<(), Failure> {
+    let client = match call.api.given()? {
+        None => crate::endpoint::local_client(&call.api.dir.data_dir).await.unwrap_or_default(),
         given => given,
     };
     let node = match client {
@@ -29,12 +25,11 @@ pub(crate) async fn run(api: &ApiArgs, output: Output) -> Result<ExitCode, Failu
         None => None,
     };
     let versions = Versions { version: env!("CARGO_PKG_VERSION"), node };
-    show(&versions, output, |versions| {
+    show(&versions, call.output, |versions| {
         let mut text = format!("holdfast {}\n", versions.version);
         if let Some(node) = &versions.node {
             text += &format!("node     {} (protocol {})\n", node.version, node.protocol);
         }
         text
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }

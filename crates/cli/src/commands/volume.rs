@@ -18,10 +18,12 @@ use crate::{
     print::{print_more, remark},
 };
 use args::VolumeOnNodeArgs;
-use holdfast_api::client::{Client, ClientError};
-use holdfast_api::types::{
-    AttachVolume, Changed, CreateVolume, MoveVolume, Reason, RebalanceCluster, RelayVolume,
-    ResizeVolume, SetPlacement, SetReplicas, VolumePatch, VolumeSource,
+use holdfast_api::{
+    client::{Client, ClientError},
+    types::{
+        AttachVolume, Changed, CreateVolume, MoveVolume, Reason, RebalanceCluster, RelayVolume,
+        ResizeVolume, ResolveVolume, SetPlacement, SetReplicas, VolumePatch, VolumeSource,
+    },
 };
 use std::{
     io::{self, IsTerminal as _},
@@ -66,16 +68,11 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
         VolumeCommand::Export(args) => transfer::export(args).await?,
         VolumeCommand::Restore(args) => return backup::restore(args).await,
         VolumeCommand::Protect(args) => backup::protect(args).await?,
-        VolumeCommand::Protection { name, call } => {
-            backup::protection(name.as_str(), &call.api, call.output).await?;
-        }
+        VolumeCommand::Protection { name, call } => backup::protection(name.as_str(), call).await?,
         VolumeCommand::Resolve { name, ended, only, api, .. } => {
-            let resolve = holdfast_api::types::ResolveVolume { ended: *ended };
-            api.client()
-                .await?
-                .expecting(only.expect())
-                .resolve_volume(name.as_str(), &resolve)
-                .await?;
+            let resolve = ResolveVolume { ended: *ended };
+            let client = api.client().await?.expecting(only.expect());
+            client.resolve_volume(name.as_str(), &resolve).await?;
         }
         VolumeCommand::Labels(command) => super::labels::run(command).await?,
         VolumeCommand::Unprotect { name, api } => backup::unprotect(name.as_str(), api).await?,
@@ -169,9 +166,8 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             changed(call.client().await?.adopt_volume(volume).await?, call.output)?;
         }
         VolumeCommand::Adopt { volume: None, call } => {
-            show(&call.client().await?.orphans().await?, call.output, |found| {
-                orphans_table(found)
-            })?;
+            let orphans = call.client().await?.orphans().await?;
+            show(&orphans, call.output, |found| orphans_table(found))?;
         }
         VolumeCommand::Scrub { name, call } => {
             changed(call.client().await?.scrub_volume(name.as_str()).await?, call.output)?;

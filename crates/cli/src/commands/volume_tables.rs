@@ -1,76 +1,58 @@
 //! Formats volumes and their replicas for a terminal.
 
 use super::{backup::summary, counted, duration};
-use crate::table::Table;
+use crate::{
+    banner::nvme_connect,
+    table::{Table, field, or_blank},
+};
 use holdfast_api::types::{
     FillStatus, HealthState, Placement, ScrubStatus, StrayVolume, Transfer, VolumePhase, VolumeQos,
     VolumeStatus, ZoneRule,
 };
 use holdfast_types::size;
-use std::fmt::Write;
+use std::fmt::Display;
+
+/// Follows the addresses of a volume in a secure cluster.
+const CREDENTIALS_HINT: &str =
+    "clients need a certificate for NBD (holdfast client create), or a secret for iSCSI or NVMe";
 
 /// A row for each orphaned volume.
 pub(super) fn orphans_table(orphans: &[StrayVolume]) -> String {
-    let mut table = Table::new(&["VOLUME", "SIZE", "REPLICAS", "FOUND ON", "ID"], &[1, 2]);
-    for orphan in orphans {
-        table.row([
-            orphan.name.clone().unwrap_or_default(),
-            size::show(orphan.size_bytes),
-            orphan.replicas.map(|replicas| replicas.to_string()).unwrap_or_default(),
-            orphan.nodes.join(", "),
-            orphan.id.clone(),
-        ]);
-    }
-    table.to_string()
+    Table::of(orphans)
+        .text("VOLUME", |it| or_blank(&it.name))
+        .size("SIZE", |it| it.size_bytes)
+        .number("REPLICAS", |it| or_blank(it.replicas))
+        .text("FOUND ON", |it| it.nodes.join(", "))
+        .text("ID", |it| &it.id)
+        .to_string()
 }
 
 /// A row for each volume; `wide` adds its epoch and LSNs.
 pub(super) fn volumes(volumes: &[VolumeStatus], transfers: &[Transfer], wide: bool) -> String {
-    let headings = [
-        "VOLUME",
-        "SIZE",
-        "USED",
-        "STATE",
-        "NODE",
-        "IN SYNC",
-        "CONNECTIONS",
-        "HEALTH",
-        "BACKUPS",
-        "EPOCH",
-        "COMMITTED",
-        "APPLIED",
-        "USED BY",
-    ];
-    let mut table = Table::new(&headings, &[1, 2, 5, 6, 9, 10, 11]);
-    let if_wide = |cell: String| if wide { cell } else { String::new() };
-    for volume in volumes {
-        table.row([
-            volume.name.clone(),
-            size::show(volume.size_bytes),
-            used_bytes(volume).map(size::show).unwrap_or_default(),
-            state(volume),
-            volume.attached.as_ref().map(|attached| attached.node.clone()).unwrap_or_default(),
-            match (volume.replicas_in_sync(), usize::from(volume.replicas_wanted)) {
-                (count, wanted) if count > wanted => format!("{count} ({wanted} desired)"),
-                (count, wanted) => format!("{count}/{wanted}"),
-            },
-            volume.sessions.to_string(),
-            volume.health.state.as_str().to_owned(),
-            summary::cell(volume, transfers),
-            if_wide(volume.epoch.to_string()),
-            if_wide(volume.commit_lsn.to_string()),
-            if_wide(volume.applied_lsn.to_string()),
-            remote_users(volume).unwrap_or_default(),
-        ]);
-    }
-    if !wide {
-        for heading in ["EPOCH", "COMMITTED", "APPLIED"] {
-            table.drop_if_empty(heading);
-        }
-    }
-    table.drop_if_empty("BACKUPS");
-    table.drop_if_empty("USED BY");
-    table.to_string()
+    let in_sync = |it: &VolumeStatus| match (it.replicas_in_sync(), it.replicas_wanted) {
+        (count, wanted) if count > wanted.into() => format!("{count} ({wanted} desired)"),
+        (count, wanted) => format!("{count}/{wanted}"),
+    };
+    Table::of(volumes)
+        .text("VOLUME", |it| &it.name)
+        .size("SIZE", |it| it.size_bytes)
+        .size("USED", used_bytes)
+        .text("STATE", state)
+        .text("NODE", |it| or_blank(it.attached.iter().map(|attached| &attached.node)))
+        .number("IN SYNC", in_sync)
+        .number("CONNECTIONS", |it| it.sessions)
+        .text("HEALTH", |it| it.health.state.as_str())
+        .text("BACKUPS", |it| summary::cell(it, transfers))
+        .unless_empty()
+        .number("EPOCH", |it| it.epoch)
+        .only_if(wide)
+        .number("COMMITTED", |it| it.commit_lsn)
+        .only_if(wide)
+        .number("APPLIED", |it| it.applied_lsn)
+        .only_if(wide)
+        .text("USED BY", |it| or_blank(remote_users(it)))
+        .unless_empty()
+        .to_string()
 }
 
 /// The nodes that use a volume, if one of them has neither its engine nor a relay, like a restricted
@@ -123,21 +105,15 @@ fn describe_scrub(scrub: &ScrubStatus) -> String {
 /// The placement rules, if there are any.
 fn describe_placement(placement: &Placement) -> Option<String> {
     let tags = placement.tags.join(", ");
-    let mut parts = Vec::new();
-    if !tags.is_empty() {
-        parts.push(format!("disks tagged {tags}"));
-    }
-    if placement.zones == ZoneRule::Hard {
-        parts.push("one replica per zone".to_owned());
-    }
-    if placement.local {
-        parts.push("one replica on the attached node".to_owned());
-    }
-    parts.extend(placement.spread_group.iter().map(|name| format!("spread group {name}")));
-    parts.extend(placement.reserve.then(|| "space reserved".to_owned()));
-    if let Some(problem) = &placement.problem {
-        parts.push(format!("NOT SATISFIED: {problem}"));
-    }
+    let rules = [
+        (!tags.is_empty()).then(|| format!("disks tagged {tags}")),
+        (placement.zones == ZoneRule::Hard).then(|| "one replica per zone".to_owned()),
+        placement.local.then(|| "one replica on the attached node".to_owned()),
+        placement.spread_group.as_ref().map(|name| format!("spread group {name}")),
+        placement.reserve.then(|| "space reserved".to_owned()),
+        placement.problem.as_ref().map(|problem| format!("NOT SATISFIED: {problem}")),
+    ];
+    let parts: Vec<_> = rules.into_iter().flatten().collect();
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
@@ -145,7 +121,7 @@ fn describe_placement(placement: &Placement) -> Option<String> {
 fn qos_lines(qos: &VolumeQos) -> String {
     let line = |label: &str, parts: &[Option<String>]| {
         let parts: Vec<&str> = parts.iter().flatten().map(String::as_str).collect();
-        if parts.is_empty() { String::new() } else { format!("{label:<11}{}\n", parts.join(", ")) }
+        if parts.is_empty() { String::new() } else { field(label, parts.join(", ")) }
     };
     let iops = qos.max_iops.map(|iops| format!("{iops} IOPS"));
     let bandwidth = qos.max_bytes_per_s.map(|bytes| format!("{}/s", size::show(bytes)));
@@ -161,166 +137,130 @@ fn qos_lines(qos: &VolumeQos) -> String {
         + &line("throttled", &waits)
 }
 
+/// A line for each of the values, all with the same label.
+fn each(label: &str, values: impl IntoIterator<Item: Display>) -> String {
+    values.into_iter().map(|value| field(label, value)).collect()
+}
+
 /// One volume and its replicas; `wide` adds the epoch, the generation and LSNs.
 pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) -> String {
-    let mut out = String::new();
-    let attached = match &volume.attached {
-        None => "nowhere".to_owned(),
-        Some(attached) => {
-            let uri = attached.uri.as_ref().map(|uri| format!(" at {uri}")).unwrap_or_default();
-            let read_only = if attached.read_only { ", read-only" } else { "" };
-            let iscsi = attached.iscsi.as_ref().map(|url| format!("\n           and {url}"));
-            let nvme = attached.nvme.iter().flat_map(crate::banner::nvme_connect);
-            let nvme: String = nvme.map(|line| format!("\n           {line}")).collect();
-            let credentials = match uri.contains("nbds://") {
-                true => {
-                    "\n           clients need a certificate for NBD (holdfast client create), or a secret for iSCSI or NVMe"
-                }
-                false => "",
-            };
-            let iscsi = iscsi.unwrap_or_default();
-            format!("on {}{uri}{read_only}{iscsi}{nvme}{credentials}", attached.node)
-        }
-    };
     let (size, block) = (size::show(volume.size_bytes), volume.logical_block_bytes);
-    // Writing to a String cannot fail.
-    let _ = writeln!(out, "volume     {} ({})", volume.name, volume.id);
-    let _ = writeln!(out, "size       {size} ({} bytes) in blocks of {block}", volume.size_bytes);
-    if let Some(count) = volume.stripes {
-        let _ = writeln!(out, "stripes    {count}");
-    }
-    if let Some(bytes) = used_bytes(volume) {
-        let _ = writeln!(out, "used       {} per replica, including snapshots", size::show(bytes));
-    }
-    let _ = writeln!(out, "state      {}", state(volume));
-    if volume.deletion_protection {
-        out += "locked     against deletion\n";
-    }
-    if let Some(origin) = &volume.origin {
-        let snapshot = origin.snapshot.as_ref().map(|name| format!("@{name}")).unwrap_or_default();
-        let _ = writeln!(out, "origin     {}{snapshot}", origin.volume);
-    }
-    for (key, value) in &volume.labels {
-        let _ = writeln!(out, "label      {key}={value}");
-    }
-    if volume.snapshots > 0 {
-        let _ = writeln!(out, "snapshots  {}", volume.snapshots);
-    }
-    out += &summary::lines(volume, transfers);
-    if let Some(key) = &volume.wrapped_by {
-        let _ = writeln!(out, "encrypted  its key is wrapped by {key}");
-    }
-    let health = &volume.health;
-    if health.state != HealthState::Unknown || !health.reason.is_empty() {
-        let reason = if health.reason.is_empty() { "" } else { ": " };
-        let _ = writeln!(out, "health     {}{reason}{}", health.state.as_str(), health.reason);
-    }
-    for condition in volume.conditions.iter().filter(|it| it.is_problem() && it.health().is_none())
-    {
-        let _ = writeln!(out, "warning    {}", condition.summary);
-    }
-    for (replica, fill) in volume.replicas.iter().filter_map(|one| Some((one, one.fill.as_ref()?)))
-    {
-        let _ = writeln!(out, "rebuilding {}: {}", replica.node, describe_rebuild(fill));
-    }
-    out += &qos_lines(&volume.qos);
-    if let Some(rules) = describe_placement(&volume.placement) {
-        let _ = writeln!(out, "placement  {rules}");
-    }
-    for (replica, to) in volume.replicas.iter().filter_map(|r| Some((r, r.moves_to.as_ref()?))) {
+    let used = used_bytes(volume).map(size::show);
+    let origin = volume.origin.as_ref().map(|origin| match &origin.snapshot {
+        Some(snapshot) => format!("{}@{snapshot}", origin.volume),
+        None => origin.volume.clone(),
+    });
+    let health = match (volume.health.state, volume.health.reason.as_str()) {
+        (HealthState::Unknown, "") => None,
+        (state, "") => Some(state.as_str().to_owned()),
+        (state, reason) => Some(format!("{}: {reason}", state.as_str())),
+    };
+    let warnings = volume.conditions.iter().filter(|it| it.is_problem() && it.health().is_none());
+    let rebuilds = volume.replicas.iter().filter_map(|it| Some((&it.node, it.fill.as_ref()?)));
+    let moves = volume.replicas.iter().filter_map(|replica| {
+        let to = replica.moves_to.as_ref()?;
         let to = if *to == replica.node { "another disk of that node" } else { to };
-        let _ = writeln!(out, "moving     the replica on {} to {to}", replica.node);
-    }
-    if let Some(scrub) = &volume.scrub {
-        let _ = writeln!(out, "scrub      {}", describe_scrub(scrub));
-    }
-    let _ = writeln!(out, "attached   {attached}");
-    if volume.attached.is_some() && volume.attachment > 0 {
-        let _ = writeln!(out, "attachment {}", volume.attachment);
+        Some(format!("the replica on {} to {to}", replica.node))
+    });
+    [
+        field("volume", format!("{} ({})", volume.name, volume.id)),
+        field("size", format!("{size} ({} bytes) in blocks of {block}", volume.size_bytes)),
+        each("stripes", volume.stripes),
+        each("used", used.map(|size| format!("{size} per replica, including snapshots"))),
+        field("state", state(volume)),
+        each("locked", volume.deletion_protection.then_some("against deletion")),
+        each("origin", origin),
+        each("label", volume.labels.iter().map(|(key, value)| format!("{key}={value}"))),
+        each("snapshots", (volume.snapshots > 0).then_some(volume.snapshots)),
+        summary::lines(volume, transfers),
+        each("encrypted", volume.wrapped_by.iter().map(|it| format!("its key is wrapped by {it}"))),
+        each("health", health),
+        each("warning", warnings.map(|it| &it.summary)),
+        each("rebuilding", rebuilds.map(|(node, it)| format!("{node}: {}", describe_rebuild(it)))),
+        qos_lines(&volume.qos),
+        each("placement", describe_placement(&volume.placement)),
+        each("moving", moves),
+        each("scrub", volume.scrub.as_ref().map(describe_scrub)),
+        attachment_lines(volume),
+        replication_lines(volume, wide),
+        client_lines(volume),
+        each("note", &volume.notes),
+        format!("\n{}", replicas_table(volume, wide)),
+    ]
+    .concat()
+}
+
+/// The lines that say where a volume is served, and which nodes use it.
+fn attachment_lines(volume: &VolumeStatus) -> String {
+    let at = |uri: &Option<String>| or_blank(uri.iter().map(|uri| format!(" at {uri}")));
+    let mut out = field("attached", "nowhere");
+    if let Some(attached) = &volume.attached {
+        let uri = at(&attached.uri);
+        let read_only = if attached.read_only { ", read-only" } else { "" };
+        out = field("attached", format!("on {}{uri}{read_only}", attached.node));
+        out += &each("", attached.iscsi.iter().map(|url| format!("and {url}")));
+        out += &each("", attached.nvme.iter().flat_map(nvme_connect));
+        out += &each("", uri.contains("nbds://").then_some(CREDENTIALS_HINT));
+        out += &each("attachment", (volume.attachment > 0).then_some(volume.attachment));
     }
     if let Some(to) = &volume.moves_to {
-        let _ = writeln!(out, "engine     moving to {to}, while clients stay connected");
+        out += &field("engine", format!("moving to {to}, while clients stay connected"));
     }
     if let Some(attached) = volume.attached.as_ref().filter(|attached| attached.shared) {
         let users: Vec<&str> = attached.users.keys().map(String::as_str).collect();
-        let _ = writeln!(out, "shared     by {}", users.join(", "));
+        out += &field("shared", format!("by {}", users.join(", ")));
     } else if let Some(user) = remote_users(volume) {
-        let _ = writeln!(out, "in use     by {user}");
+        out += &field("in use", format!("by {user}"));
     }
-    for (node, uri) in volume.attached.iter().flat_map(|attached| &attached.readers) {
-        let uri = uri.as_ref().map(|uri| format!(" at {uri}")).unwrap_or_default();
-        let _ = writeln!(out, "read-only  on {node}{uri}");
-    }
-    if !volume.relays.is_empty() {
-        let _ = writeln!(out, "relayed    by {}", volume.relays.join(", "));
-    }
-    let in_sync = volume.replicas_in_sync();
-    let (wanted, minimum) = (volume.replicas_wanted, volume.min_replicas);
+    let readers = volume.attached.iter().flat_map(|attached| &attached.readers);
+    out += &each("read-only", readers.map(|(node, uri)| format!("on {node}{}", at(uri))));
+    let relays = (!volume.relays.is_empty()).then(|| format!("by {}", volume.relays.join(", ")));
+    out + &each("relayed", relays)
+}
+
+fn replication_lines(volume: &VolumeStatus, wide: bool) -> String {
+    let VolumeStatus { epoch, commit_lsn, applied_lsn, min_replicas, .. } = volume;
+    let (in_sync, wanted) = (volume.replicas_in_sync(), volume.replicas_wanted);
     let count = match in_sync > wanted.into() {
         true => format!("{in_sync} in sync, being reduced to {wanted}"),
         false => format!("{in_sync} of {wanted} in sync"),
     };
-    let _ = writeln!(out, "replicas   {count} (minimum {minimum})");
-    if wide {
-        let _ = writeln!(out, "generation {}", volume.generation);
-        let _ = writeln!(
-            out,
-            "log        epoch {}, committed LSN {}, applied LSN {}",
-            volume.epoch, volume.commit_lsn, volume.applied_lsn
-        );
-    }
-    let (connections, requests) =
-        (counted(volume.sessions, "connection"), counted(volume.in_flight, "request"));
-    let _ = writeln!(out, "I/O        {connections} to the engine, {requests} in flight");
-    for relay in &volume.relays {
-        let _ =
-            writeln!(out, "           {relay} relays over one connection, even without clients");
-    }
-    for client in &volume.clients {
+    let log = format!("epoch {epoch}, committed LSN {commit_lsn}, applied LSN {applied_lsn}");
+    field("replicas", format!("{count} (minimum {min_replicas})"))
+        + &each("generation", wide.then_some(volume.generation))
+        + &each("log", wide.then_some(log))
+}
+
+fn client_lines(volume: &VolumeStatus) -> String {
+    let connections = counted(volume.sessions, "connection");
+    let requests = counted(volume.in_flight, "request");
+    let relay = |node| format!("{node} relays over one connection, even without clients");
+    let clients = volume.clients.iter().map(|client| {
         let (machine, count) = (&client.machine, counted(client.connections, "connection"));
-        let present = duration(client.present_s);
-        let through = client.through.as_ref().map(|node| format!(" through {node}"));
-        let through = through.unwrap_or_default();
-        let _ =
-            writeln!(out, "client     {count} from {machine}{through}, the first {present} ago");
-    }
-    for note in &volume.notes {
-        let _ = writeln!(out, "note       {note}");
-    }
-    let headings = [
-        "STRIPE",
-        "REPLICA ON",
-        "ROLE",
-        "STATE",
-        "USED",
-        "LAG",
-        "DISK",
-        "ID",
-        "LAST LSN",
-        "APPLIED LSN",
-    ];
-    let mut table = Table::new(&headings, &[0, 4, 5, 8, 9]);
-    let number = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
-    for replica in &volume.replicas {
-        table.row([
-            number(replica.stripe.map(u64::from)),
-            replica.node.clone(),
-            if replica.voter { "voter" } else { "learner" }.to_owned(),
-            replica.state.to_string(),
-            replica.used_bytes.map(size::show).unwrap_or_default(),
-            number(replica.lag),
-            replica.disk.clone(),
-            replica.id.clone(),
-            number(replica.last_lsn),
-            number(replica.applied_lsn),
-        ]);
-    }
-    if !wide {
-        table.drop_last_columns(2);
-    }
-    table.drop_if_empty("STRIPE");
-    let _ = write!(out, "\n{table}");
-    out
+        let through = or_blank(client.through.iter().map(|node| format!(" through {node}")));
+        format!("{count} from {machine}{through}, the first {} ago", duration(client.present_s))
+    });
+    field("I/O", format!("{connections} to the engine, {requests} in flight"))
+        + &each("", volume.relays.iter().map(relay))
+        + &each("client", clients)
+}
+
+fn replicas_table(volume: &VolumeStatus, wide: bool) -> String {
+    Table::of(&volume.replicas)
+        .number("STRIPE", |it| or_blank(it.stripe))
+        .unless_empty()
+        .text("REPLICA ON", |it| &it.node)
+        .text("ROLE", |it| if it.voter { "voter" } else { "learner" })
+        .text("STATE", |it| &it.state)
+        .size("USED", |it| it.used_bytes)
+        .number("LAG", |it| or_blank(it.lag))
+        .text("DISK", |it| &it.disk)
+        .text("ID", |it| &it.id)
+        .number("LAST LSN", |it| or_blank(it.last_lsn))
+        .only_if(wide)
+        .number("APPLIED LSN", |it| or_blank(it.applied_lsn))
+        .only_if(wide)
+        .to_string()
 }
 
 #[cfg(test)]

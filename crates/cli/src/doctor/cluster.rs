@@ -30,14 +30,13 @@ pub(super) async fn check(data_dir: &Path) -> Vec<Finding> {
                 .collect()
         }
         Ok(Err(ClientError::Refused(error))) if error.reason == Reason::Starting => {
-            let verdict = Verdict::new(Severity::Warning, error.message, error.remedy);
+            let verdict = Verdict::warning(error.message, error.remedy);
             vec![verdict.about("cluster", "this host")]
         }
         // The host is usually checked before its node starts.
         Ok(Err(_)) => Vec::new(),
         Err(_) => {
-            let verdict =
-                Verdict::new(Severity::Warning, "its node does not answer", "read the node's log");
+            let verdict = Verdict::warning("its node does not answer", "read the node's log");
             vec![verdict.about("cluster", "this host")]
         }
     }
@@ -47,7 +46,7 @@ pub(super) async fn check(data_dir: &Path) -> Vec<Finding> {
 /// notes, because the user may have chosen them, and so they do not change the exit status.
 async fn minimums(client: &Client) -> Vec<Finding> {
     let note = |subject: &str, message: String, remedy: String| {
-        Verdict::new(Severity::Note, message, remedy).about("min-replicas", subject)
+        Verdict::note(message, remedy).about("min-replicas", subject)
     };
     let mut findings = Vec::new();
     // A node of an earlier release has no defaults to report.

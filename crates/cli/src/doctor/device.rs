@@ -11,6 +11,7 @@ use holdfast_io::{
     mountinfo::{self, MountEntry},
     signature::{self, HeadAndTail},
 };
+use holdfast_local::mounts::file_system_of;
 use holdfast_replica::disk_ids_at;
 use rustix::fs::{Access, access};
 use std::{
@@ -54,26 +55,22 @@ impl BlockDevice {
     pub(super) fn cache(&self) -> Verdict {
         let name = self.0.file_name().unwrap_or_default().to_string_lossy();
         let backing = self.attribute("loop/backing_file");
-        let backing_mount = backing
-            .as_ref()
-            .and_then(|file| holdfast_local::mounts::file_system_of(Path::new(file)));
+        let backing_mount = backing.as_ref().and_then(|file| file_system_of(Path::new(file)));
         let is_in_memory =
             backing_mount.is_some_and(|it| matches!(&*it.kind, "tmpfs" | "ramfs" | "devtmpfs"));
         if is_in_memory || name.starts_with("zram") || name.starts_with("ram") {
             let message =
                 format!("{name} is in memory, so its contents are lost when the machine stops");
-            return Verdict::new(Severity::Failure, message, "use a persistent device");
+            return Verdict::failure(message, "use a persistent device");
         }
         if self.is_write_through() {
-            return Verdict::new(
-                Severity::Note,
+            return Verdict::note(
                 format!("{name} is in write-through mode, so the kernel sends it no flushes"),
                 "confirm that its cache is disabled or survives a power cut, also in any RAID controller or hypervisor",
             );
         }
         match backing {
-            Some(file) => Verdict::new(
-                Severity::Note,
+            Some(file) => Verdict::note(
                 format!("{name} is a loop device, and is only as durable as its file {file}"),
                 "check the directory of that file too, or use it directly",
             ),
@@ -88,14 +85,9 @@ impl BlockDevice {
 pub(super) fn check(path: &Path, may_overwrite: bool) -> Verdicts {
     let device = BlockDevice::at(path);
     let usable = usable(path, device.as_ref(), may_overwrite).unwrap_or_else(|error| {
-        Verdict::new(
-            Severity::Failure,
-            format!("the device cannot be used: {error}"),
-            ACCESS_REMEDY,
-        )
+        Verdict::failure(format!("the device cannot be used: {error}"), ACCESS_REMEDY)
     });
-    let unmeasured = Verdict::new(
-        Severity::Note,
+    let unmeasured = Verdict::note(
         "flushes are not measured, because this command never writes to a raw device",
         "once a node uses the device, see the metric holdfast_disk_operation_seconds_total",
     );
@@ -106,7 +98,7 @@ pub(super) fn check(path: &Path, may_overwrite: bool) -> Verdicts {
 }
 
 fn usable(path: &Path, device: Option<&BlockDevice>, may_overwrite: bool) -> io::Result<Verdict> {
-    let failure = |message: String, remedy| Ok(Verdict::new(Severity::Failure, message, remedy));
+    let failure = |message: String, remedy| Ok(Verdict::failure(message, remedy));
     let attribute = |name| device?.attribute(name)?.parse::<usize>().ok();
     if let Some(mount) = mountinfo::of_device(path).first() {
         return failure(
@@ -131,8 +123,7 @@ fn usable(path: &Path, device: Option<&BlockDevice>, may_overwrite: bool) -> io:
         return Ok(Verdict::ok("the device is a Holdfast disk"));
     }
     if holdfast_local::disks::drive_without_first_part(path).is_some() {
-        return Ok(Verdict::new(
-            Severity::Warning,
+        return Ok(Verdict::warning(
             "the device is a Holdfast disk whose first part is damaged".to_owned(),
             "keep it until the replicas on its other parts have moved",
         ));

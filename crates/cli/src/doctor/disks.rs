@@ -7,8 +7,12 @@ use super::{
 };
 use holdfast_io::{BackendChoice, mountinfo::MountEntry, open_disk};
 use holdfast_local::{
-    Config, added_disks::added_disks, data_dir::check_mounted, disks::check_new_disk,
-    disks::check_path, mounts::file_system_of,
+    Config,
+    added_disks::added_disks,
+    data_dir::check_mounted,
+    disks::{check_new_disk, check_path},
+    known_disks::known_parts,
+    mounts::file_system_of,
 };
 use holdfast_replica::disk_ids_at;
 use std::{
@@ -49,8 +53,7 @@ pub(super) fn locations(config: &Config) -> (Vec<Location>, Option<Finding>) {
         let message = format!(
             "the disks from `disk add` are not checked, because their list cannot be read: {error}"
         );
-        Verdict::new(Severity::Warning, message, ACCESS_REMEDY)
-            .about("path", config.data_dir.display())
+        Verdict::warning(message, ACCESS_REMEDY).about("path", config.data_dir.display())
     });
     let configured = holdfast_local::disk_parts::divided_disks(config);
     let disks =
@@ -70,14 +73,13 @@ pub(super) fn locations(config: &Config) -> (Vec<Location>, Option<Finding>) {
 /// The number of parts of all disks, each of which has its own ring.
 pub(super) fn count(locations: &[Location], config: &Config) -> usize {
     // The node's list has the ids, and reading it cannot hang on a disk.
-    let parts =
-        |it: &Location| holdfast_local::known_disks::known_parts(&config.data_dir, &it.path);
+    let parts = |it: &Location| known_parts(&config.data_dir, &it.path);
     locations.iter().filter(|location| location.role == Role::Disk).map(parts).sum()
 }
 
 /// Names a divided drive. This is only a note, because a cap on requests cannot be seen from here.
 pub(super) fn division(location: &Location, config: &Config) -> Option<Finding> {
-    let parts = holdfast_local::known_disks::known_parts(&config.data_dir, &location.path);
+    let parts = known_parts(&config.data_dir, &location.path);
     (location.role == Role::Disk && parts > 1).then(|| {
         let message = format!(
             "it is divided into {parts} parts with a log each; a cloud disk, or any drive that one \
@@ -85,7 +87,7 @@ pub(super) fn division(location: &Location, config: &Config) -> Option<Finding> 
         );
         let remedy = "unless its shards together need more than one CPU, drain and remove the disk, \
                       and format it again without --disk-shards";
-        Verdict::new(Severity::Note, message, remedy).about("disk-shards", location.path.display())
+        Verdict::note(message, remedy).about("disk-shards", location.path.display())
     })
 }
 
@@ -102,7 +104,7 @@ pub(super) async fn check(location: Location, config: &Config) -> Vec<Finding> {
                 "check the kernel log, and delete any file {}* that remains there",
                 flush::PREFIX
             );
-            vec![("path", Verdict::new(Severity::Failure, message, remedy))]
+            vec![("path", Verdict::failure(message, remedy))]
         });
     verdicts.into_iter().map(|(check, verdict)| verdict.about(check, &subject)).collect()
 }
@@ -169,7 +171,7 @@ fn directory(dir: &Path) -> io::Result<Verdicts> {
                 }
                 _ => ACCESS_REMEDY,
             };
-            verdicts.push(("path", Verdict::new(Severity::Failure, message, remedy)));
+            verdicts.push(("path", Verdict::failure(message, remedy)));
         }
     }
     Ok(verdicts)
@@ -180,13 +182,11 @@ fn durability(warning: Option<String>, mount: Option<&MountEntry>) -> Verdict {
     let local = "use a directory on a local file system such as ext4 or XFS, or a raw device";
     match (warning, mount.map_or("an unknown file system", |mount| &mount.kind)) {
         (Some(warning), _) => Verdict::of_error(Severity::Failure, &warning, local),
-        (None, "overlay") => Verdict::new(
-            Severity::Warning,
+        (None, "overlay") => Verdict::warning(
             "it is on an overlay, whose contents are usually deleted with their container",
             "mount a volume or a directory of the host at this path",
         ),
-        (None, kind) if REMOTE.iter().any(|remote| kind.starts_with(remote)) => Verdict::new(
-            Severity::Warning,
+        (None, kind) if REMOTE.iter().any(|remote| kind.starts_with(remote)) => Verdict::warning(
             format!(
                 "on {kind}, durability depends on a server whose settings cannot be checked from here"
             ),

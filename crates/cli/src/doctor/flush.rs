@@ -1,6 +1,6 @@
 //! Times durable writes to a temporary file, in the pattern of the write-ahead log.
 
-use super::{Severity, Verdict};
+use super::Verdict;
 use holdfast_io::{BufPool, buf::ALIGN};
 use rustix::fs::{OFlags, fcntl_setfl};
 use std::{
@@ -64,8 +64,7 @@ impl Flushes {
     pub(super) fn direct_io(&self) -> Verdict {
         match self.is_direct {
             true => Verdict::ok("O_DIRECT works"),
-            false => Verdict::new(
-                Severity::Warning,
+            false => Verdict::warning(
                 "the file system refuses O_DIRECT, so a node uses the page cache, which is safe but slower",
                 "use ext4, XFS or a raw device",
             ),
@@ -83,17 +82,12 @@ impl Flushes {
         if median < plausible {
             let remedy = "unless the disk has power-loss protection, look for a layer that ignores \
                           flushes, such as cache=unsafe in a hypervisor or sync=disabled in ZFS";
-            return Verdict::new(
-                Severity::Warning,
-                format!("{measured}, which is implausibly fast"),
-                remedy,
-            );
+            return Verdict::warning(format!("{measured}, which is implausibly fast"), remedy);
         }
         if median > SLOW {
             let remedy =
                 "check for other load on the disk, or put the log on a faster one (--wal-disk)";
-            return Verdict::new(
-                Severity::Warning,
+            return Verdict::warning(
                 format!("{measured}, and every write to a volume waits that long"),
                 remedy,
             );

@@ -57,11 +57,7 @@ pub(super) async fn check(config: &Config, apis: &[String]) -> Vec<Finding> {
         probes.spawn(async move {
             let verdict = http_offset_s(&api).await.map(skew).unwrap_or_else(|error| {
                 let remedy = "give the address at which a running node has its --api";
-                Verdict::new(
-                    Severity::Warning,
-                    format!("its clock cannot be read: {error}"),
-                    remedy,
-                )
+                Verdict::warning(format!("its clock cannot be read: {error}"), remedy)
             });
             vec![verdict.about("clock", api)]
         });
@@ -71,7 +67,7 @@ pub(super) async fn check(config: &Config, apis: &[String]) -> Vec<Finding> {
     if !findings.iter().any(|finding| finding.check == "clock") {
         let remedy =
             "repeat this while the nodes are running, or name a node's API with --peer-api";
-        let verdict = Verdict::new(Severity::Note, "no other node's clock could be read", remedy);
+        let verdict = Verdict::note("no other node's clock could be read", remedy);
         findings.push(verdict.about("clock", "this host"));
     }
     findings
@@ -112,18 +108,15 @@ async fn probe(address: String, peer: Peer, own: Option<SocketAddr>) -> Vec<Find
     {
         (Ok(None), _) => return Vec::new(),
         (Ok(Some(took)), None) => Verdict::ok(format!("it accepted a connection in {took:.1?}")),
-        (Ok(Some(_)), Some(error)) => Verdict::new(
-            Severity::Warning,
+        (Ok(Some(_)), Some(error)) => Verdict::warning(
             format!("it accepts connections, but the node on this host cannot query it: {error}"),
             "read the logs of both nodes, and compare their clocks and releases",
         ),
-        (Err(error), _) if error.kind() == io::ErrorKind::ConnectionRefused => Verdict::new(
-            Severity::Warning,
+        (Err(error), _) if error.kind() == io::ErrorKind::ConnectionRefused => Verdict::warning(
             "it refuses connections, which is normal only until its node is started",
             "start that node, and check its --listen address and its firewall",
         ),
-        (Err(error), _) => Verdict::new(
-            Severity::Failure,
+        (Err(error), _) => Verdict::failure(
             format!("it is unreachable: {error}"),
             "check the address, the route and any firewall between the two hosts",
         ),

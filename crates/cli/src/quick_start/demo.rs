@@ -10,7 +10,9 @@ use crate::{
 };
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{AttachVolume, CreateVolume, ErrorBody, ErrorCode, VolumeState, VolumeStatus},
+    types::{
+        AttachVolume, CreateVolume, ErrorBody, ErrorCode, VolumePatch, VolumeState, VolumeStatus,
+    },
 };
 use holdfast_local::VolumeConfig;
 use holdfast_types::advice;
@@ -41,14 +43,15 @@ pub(super) async fn run(args: &QuickStartArgs, ports: Ports) -> Result<(), Failu
 /// API clients for all nodes, so that any node that answers can be used.
 struct NodeClients {
     clients: Vec<Client>,
-    waiting: WaitProgress,
+    /// When a wait last logged its reason.
+    reported_at: Instant,
 }
 
 impl NodeClients {
     fn new(args: &QuickStartArgs) -> Self {
         let dir = &args.dir.data_dir;
         let clients = (0..args.nodes).map(|index| Client::of_dir(&node_dir(dir, index))).collect();
-        Self { clients, waiting: WaitProgress::new() }
+        Self { clients, reported_at: Instant::now() }
     }
 
     /// Waits until a node is ready, and returns a client for the first one that is.
@@ -61,7 +64,7 @@ impl NodeClients {
                     Err(error) => reason = error.to_string(),
                 }
             }
-            self.waiting.pause("the cluster to form", &reason).await;
+            self.pause("the cluster to form", &reason).await;
         }
     }
 
@@ -77,7 +80,7 @@ impl NodeClients {
                 Ok(volume) => return check_geometry(args, volume).map(|volume| (volume, false)),
                 Err(ClientError::Refused(ErrorBody { code: ErrorCode::NotFound, .. })) => {}
                 Err(error) => {
-                    self.waiting.pause("an answer", &error.to_string()).await;
+                    self.pause("an answer", &error.to_string()).await;
                     continue;
                 }
             }
@@ -87,10 +90,7 @@ impl NodeClients {
                 logical_block_bytes: Some(
                     args.block_size.unwrap_or(VolumeConfig::LOGICAL_BLOCK_BYTES_DEFAULT),
                 ),
-                settings: holdfast_api::types::VolumePatch {
-                    replicas: Some(replicas),
-                    ..Default::default()
-                },
+                settings: VolumePatch { replicas: Some(replicas), ..Default::default() },
                 ..CreateVolume::default()
             };
             match client.create_volume(&create).await {
@@ -101,7 +101,7 @@ impl NodeClients {
                 // Nodes and disks register one at a time, so a retry may succeed.
                 Err(error) => {
                     let what = format!("free space for {replicas} replicas of {name}");
-                    self.waiting.pause(&what, &error.to_string()).await;
+                    self.pause(&what, &error.to_string()).await;
                 }
             }
         }
@@ -117,7 +117,7 @@ impl NodeClients {
                 }
                 Err(error) => {
                     let what = format!("{name} to be attached on {}", node_name(0));
-                    self.waiting.pause(&what, &error.to_string()).await;
+                    self.pause(&what, &error.to_string()).await;
                 }
             }
         }
@@ -131,21 +131,11 @@ impl NodeClients {
                 Ok(volume) => format!("its state is {}", volume.state),
                 Err(error) => error.to_string(),
             };
-            self.waiting.pause(&format!("{name} to be served"), &reason).await;
+            self.pause(&format!("{name} to be served"), &reason).await;
         }
     }
-}
 
-/// Paces a polling loop, and periodically logs what it is waiting for.
-struct WaitProgress {
-    reported_at: Instant,
-}
-
-impl WaitProgress {
-    fn new() -> Self {
-        Self { reported_at: Instant::now() }
-    }
-
+    /// Paces a polling loop, and periodically logs what it is waiting for.
     async fn pause(&mut self, what: &str, reason: &str) {
         if self.reported_at.elapsed() >= REPORT_AFTER {
             self.reported_at = Instant::now();

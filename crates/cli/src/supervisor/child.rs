@@ -45,9 +45,9 @@ pub(crate) struct Child {
     process: Option<tokio::process::Child>,
     started: Instant,
     /// The time of the next restart, while the node is down.
-    due: Option<Instant>,
+    pub(super) due: Option<Instant>,
     /// The number of consecutive early exits.
-    failures: u32,
+    pub(super) failures: u32,
     backoff: Backoff,
 }
 
@@ -60,16 +60,6 @@ impl Child {
 
     pub(crate) fn name(&self) -> &str {
         &self.command.name
-    }
-
-    /// Returns the time of the next restart, or `None` while the node runs.
-    pub(crate) fn due(&self) -> Option<Instant> {
-        self.due
-    }
-
-    /// Returns the number of consecutive early exits.
-    pub(crate) fn failures(&self) -> u32 {
-        self.failures
     }
 
     /// Starts the process. Only the main thread may call this, because the child dies with the

@@ -12,8 +12,9 @@ pub(super) fn read(url: &str, key_file: &Path, args: &S3Args) -> Result<AddBacku
     let variable = |name: &str| non_empty(name).filter(|_| is_s3);
     if args.proxy.as_ref().is_some_and(|proxy| proxy.contains('@')) {
         let message = "give a proxy with a password in HOLDFAST_BACKUP_PROXY instead of --proxy";
-        return Err(Failure::usage(message.to_owned()));
+        return Err(Failure::usage(message));
     }
+    let proxy = non_empty("HOLDFAST_BACKUP_PROXY").filter(|_| !url.starts_with("file://"));
     let mut target = AddBackupTarget {
         url: url.to_owned(),
         key: file("the key", key_file)?,
@@ -24,10 +25,7 @@ pub(super) fn read(url: &str, key_file: &Path, args: &S3Args) -> Result<AddBacku
             .or_else(|| variable("AWS_REGION"))
             .or_else(|| variable("AWS_DEFAULT_REGION")),
         ca_certificates: args.ca_file.as_ref().map(|it| file("certificates", it)).transpose()?,
-        proxy: args
-            .proxy
-            .clone()
-            .or_else(|| non_empty("HOLDFAST_BACKUP_PROXY").filter(|_| !url.starts_with("file://"))),
+        proxy: args.proxy.clone().or(proxy),
         node_credentials: args.node_credentials,
         ..AddBackupTarget::default()
     };
@@ -53,8 +51,7 @@ pub(super) fn read(url: &str, key_file: &Path, args: &S3Args) -> Result<AddBacku
     if is_s3 && (target.access_key_id.is_none() || target.secret_access_key.is_none()) {
         return Err(Failure::usage(
             "an s3:// target needs credentials; give --access-key-id and --secret-access-key-file, \
-             set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --node-credentials"
-                .to_owned(),
+             set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --node-credentials",
         ));
     }
     Ok(target)

@@ -6,16 +6,16 @@ use crate::{
         schedule::{DrillCommand, KeepArgs},
         time,
     },
-    commands::{schedule, show},
+    commands::{failing, schedule, show},
     failure::Failure,
-    table::Table,
+    table::{Table, or_blank},
 };
 use holdfast_api::{
     client::Client,
     types::{DrillStatus, VolumeFilter},
 };
 use holdfast_meta::ScheduleAction;
-use holdfast_types::{size, text::printable};
+use holdfast_types::text::printable;
 use std::{slice, time::Duration};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -61,41 +61,29 @@ async fn succeeded(client: &Client, started: &DrillStatus) -> Result<DrillStatus
     match &status.error {
         Some(error) => Err(format!("the restore drill failed: {}", printable(error)).into()),
         None if is_new && status.last_success.is_some() => Ok(status),
-        None => Err("the restore drill was cancelled".to_owned().into()),
+        None => Err("the restore drill was cancelled".into()),
     }
 }
 
 fn table(drills: &[DrillStatus]) -> String {
-    let headings = ["VOLUME", "TARGET", "STATE", "LAST SUCCESS", "TOOK", "DATA", "BACKUP"];
-    let (mut table, mut errors) = (Table::new(&headings, &[4, 5]), Vec::new());
-    for drill in drills {
-        let state = match &drill.last_success {
-            _ if drill.requested_ms.is_some() => "running",
-            _ if drill.error.is_some() => "FAILED",
-            Some(it) if it.compared => "equal to its snapshot",
-            Some(_) => "restored, no snapshot to compare",
-            None => "cancelled",
-        };
-        let cells = drill.last_success.as_ref().map(|it| {
-            let took = humantime::format_duration(Duration::from_millis(it.duration_ms));
-            [
-                time::show(it.ended_ms),
-                took.to_string(),
-                size::show(it.data_bytes),
-                it.backup.clone(),
-            ]
-        });
-        let [ended, took, data, backup] = cells.unwrap_or_default();
-        table.row([
-            drill.volume.clone(),
-            drill.target.clone(),
-            state.to_owned(),
-            ended,
-            took,
-            data,
-            backup,
-        ]);
-        errors.extend(drill.error.iter().map(|error| super::tables::failing(&drill.volume, error)));
-    }
-    table.to_string() + &errors.concat()
+    let state = |drill: &DrillStatus| match &drill.last_success {
+        _ if drill.requested_ms.is_some() => "running",
+        _ if drill.error.is_some() => "FAILED",
+        Some(it) if it.compared => "equal to its snapshot",
+        Some(_) => "restored, no snapshot to compare",
+        None => "cancelled",
+    };
+    let took = |ms| humantime::format_duration(Duration::from_millis(ms));
+    let table = Table::of(drills)
+        .text("VOLUME", |it| &it.volume)
+        .text("TARGET", |it| &it.target)
+        .text("STATE", state)
+        .text("LAST SUCCESS", |it| {
+            or_blank(it.last_success.iter().map(|it| time::show(it.ended_ms)))
+        })
+        .number("TOOK", |it| or_blank(it.last_success.iter().map(|it| took(it.duration_ms))))
+        .size("DATA", |it| it.last_success.as_ref().map(|it| it.data_bytes))
+        .text("BACKUP", |it| or_blank(it.last_success.iter().map(|it| &it.backup)));
+    let errors = drills.iter().filter_map(|it| Some(failing(&it.volume, it.error.as_ref()?)));
+    table.to_string() + &String::from_iter(errors)
 }

@@ -3,7 +3,7 @@
 use super::{Listed, access, restore::resolve_time, tables};
 use crate::{
     args::{BackupExportArgs, BackupRef, S3Args, time},
-    commands::transfer::{failed, report},
+    commands::transfer::{failed, finish},
     failure::Failure,
     image::export_pieces,
     print::remark,
@@ -16,23 +16,11 @@ use holdfast_backup::{
     Credentials, Image, Key, Location, Point, Repository, SystemHost, Target, Timeline,
 };
 use holdfast_image::Output;
-use holdfast_types::{VolumeId, size, text::printable};
-use serde::Serialize;
+use holdfast_types::VolumeId;
 use std::{io, path::Path, sync::Arc};
 
 /// The number of repositories that are read concurrently.
 const READS_MAX: usize = 32;
-
-/// The result of an export.
-#[derive(Serialize)]
-struct ExportedImage {
-    source: String,
-    image: String,
-    format: String,
-    compression: String,
-    size_bytes: u64,
-    time_ms: u64,
-}
 
 /// A repository, and its timeline unless that cannot be read.
 struct Found {
@@ -180,13 +168,5 @@ pub(super) async fn export(args: &BackupExportArgs) -> Result<(), Failure> {
         export_pieces(pieces, size_bytes, &file).await.map_err(cannot)
     };
     interrupts.run(copy).await?;
-    let (format, compression) = (file.format.to_string(), file.compression.to_string());
-    let is_stdout = file.is_stdout();
-    file.finish().map_err(cannot)?;
-    let (source, image) = (source.to_string(), args.image.display().to_string());
-    let exported = ExportedImage { source, image, format, compression, size_bytes, time_ms };
-    report(&exported, args.output.output, is_stdout, |it| {
-        let (size, time) = (size::show(size_bytes), time::show_exact(time_ms));
-        format!("exported {} ({size}) as of {time} to {}\n", it.source, printable(&it.image))
-    })
+    finish(file, &args.image, source.to_string(), size_bytes, Some(time_ms), args.output.output)
 }

@@ -2,14 +2,13 @@
 
 use super::{connect, tables};
 use crate::{
-    args::{ApiArgs, Output, ProtectArgs, StandbyCommand},
+    args::{ApiArgs, CallArgs, ProtectArgs, StandbyCommand},
     commands::{show, unless_gone, volume::changed},
     failure::Failure,
 };
 use holdfast_api::types::{
     PromoteStandby, ProtectVolume, Reason, RestoreVolume, TransferKind, VolumeFilter,
 };
-use std::process::ExitCode;
 
 pub(crate) async fn protect(args: &ProtectArgs) -> Result<(), Failure> {
     let (client, target) = connect(&args.call.api, args.to.to.as_deref()).await?;
@@ -21,13 +20,12 @@ pub(crate) async fn protect(args: &ProtectArgs) -> Result<(), Failure> {
         .into());
     }
     let protect = ProtectVolume { target, keep_s: args.keep.as_secs() };
-    let status =
-        client.expecting(args.only.expect()).protect_volume(args.name.as_str(), &protect).await?;
+    let status = client.expecting(args.only.expect()).protect_volume(name, &protect).await?;
     show(&status, args.call.output, tables::protection)
 }
 
-pub(crate) async fn protection(name: &str, api: &ApiArgs, output: Output) -> Result<(), Failure> {
-    show(&api.client().await?.protection(name).await?, output, tables::protection)
+pub(crate) async fn protection(name: &str, call: &CallArgs) -> Result<(), Failure> {
+    show(&call.client().await?.protection(name).await?, call.output, tables::protection)
 }
 
 pub(crate) async fn unprotect(name: &str, api: &ApiArgs) -> Result<(), Failure> {
@@ -35,7 +33,7 @@ pub(crate) async fn unprotect(name: &str, api: &ApiArgs) -> Result<(), Failure> 
 }
 
 /// Runs a subcommand of `holdfast standby`.
-pub(crate) async fn standby(command: &StandbyCommand) -> Result<ExitCode, Failure> {
+pub(crate) async fn standby(command: &StandbyCommand) -> Result<(), Failure> {
     match command {
         StandbyCommand::Create {
             volume,
@@ -59,24 +57,20 @@ pub(crate) async fn standby(command: &StandbyCommand) -> Result<ExitCode, Failur
             };
             changed(client.restore_volume(&target, &request).await?, output.output)?;
         }
-        StandbyCommand::List { call } => {
+        StandbyCommand::List(call) => {
             let mut found = call.client().await?.transfers(VolumeFilter::default()).await?;
             found.retain(|it| it.kind == TransferKind::Standby);
             show(&found, call.output, |found| tables::transfers(found))?;
         }
         StandbyCommand::Promote { volume, dry_run, accept_data_loss, only, call } => {
             let promote = PromoteStandby { dry_run: *dry_run, accept_data_loss: *accept_data_loss };
-            let done = call
-                .client()
-                .await?
-                .expecting(only.expect())
-                .promote_standby(volume.as_str(), &promote)
-                .await?;
+            let client = call.client().await?.expecting(only.expect());
+            let done = client.promote_standby(volume.as_str(), &promote).await?;
             show(&done, call.output, |it| match it.promoted {
                 true => format!("volume {volume} is promoted: {}\n", it.summary),
                 false => format!("volume {volume} is still a standby: {}\n", it.summary),
             })?;
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

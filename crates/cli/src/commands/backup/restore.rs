@@ -6,7 +6,7 @@ use crate::{
     commands::{show, volume::changed},
     failure::Failure,
     print::remark,
-    table::Table,
+    table::{Table, or_blank},
 };
 use holdfast_api::{
     client::Client,
@@ -41,7 +41,7 @@ pub(super) fn resolve_time(
     source: Option<&BackupRef>,
 ) -> Result<Option<u64>, Failure> {
     if at.at.is_some() && source.is_some_and(|it| it.backup.is_some()) {
-        return Err(Failure::usage("give either VOLUME@BACKUP or --at, not both".to_owned()));
+        return Err(Failure::usage("give either VOLUME@BACKUP or --at, not both"));
     }
     let resolved = at.resolve().map_err(Failure::usage)?;
     Ok(resolved.inspect(|(_, how)| remark(how)).map(|(at_ms, _)| at_ms))
@@ -66,9 +66,9 @@ pub(crate) async fn restore(args: &RestoreArgs) -> Result<ExitCode, Failure> {
     let request = RestoreVolume { source, backup, ..request };
     if args.dry_run {
         if client.version().await?.protocol < PREVIEW_PROTOCOL {
-            return Err("this node's release cannot preview the restore of one volume; upgrade it"
-                .to_owned()
-                .into());
+            return Err(
+                "this node's release cannot preview the restore of one volume; upgrade it".into()
+            );
         }
         let preview = client.preview_restore(&target, &request).await?;
         preview.notice.iter().for_each(|notice| remark(notice));
@@ -204,13 +204,8 @@ async fn restore_all(
         let taken = stored.backups.iter().find(|it| Some(&*it.name) == backup);
         let time_ms = at_ms.or(taken.map(|it| it.taken_ms)).or(stored.newest_ms(now_ms()));
         let time_ms = time_ms.filter(|_| reason.is_none());
-        outcomes.push(Outcome {
-            volume: name.clone(),
-            id: stored.id.clone(),
-            result,
-            time_ms,
-            reason,
-        });
+        let (volume, id) = (name.clone(), stored.id.clone());
+        outcomes.push(Outcome { volume, id, result, time_ms, reason });
     }
     if args.wait {
         let started = outcomes.iter().filter(|it| it.result == "restoring");
@@ -265,14 +260,14 @@ fn later_holders(
 }
 
 fn table(outcomes: &[Outcome]) -> String {
-    let mut table = Table::new(&["VOLUME", "STORED ID", "AS OF", "RESULT"], &[]);
-    for it in outcomes {
-        let result = match &it.reason {
-            Some(reason) if it.result == "skipped" => format!("skipped: {reason}"),
-            _ => it.result.to_owned(),
-        };
-        let time = it.time_ms.map(time::show).unwrap_or_default();
-        table.row([it.volume.clone(), it.id.clone(), time, result]);
-    }
-    table.to_string()
+    let result = |it: &Outcome| match &it.reason {
+        Some(reason) if it.result == "skipped" => format!("skipped: {reason}"),
+        _ => it.result.to_owned(),
+    };
+    Table::of(outcomes)
+        .text("VOLUME", |it| &it.volume)
+        .text("STORED ID", |it| &it.id)
+        .text("AS OF", |it| or_blank(it.time_ms.map(time::show)))
+        .text("RESULT", result)
+        .to_string()
 }

@@ -4,12 +4,12 @@ use super::tables::{lag, progress};
 use crate::{
     args::{Output, time},
     commands::duration,
+    table::fields,
 };
 use holdfast_api::{
     client::Client,
     types::{Cause, Transfer, TransferKind, VolumeBackups, VolumeFilter, VolumeStatus},
 };
-use holdfast_types::text::printable;
 
 pub(super) fn now_ms() -> u64 {
     jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0)
@@ -110,5 +110,5 @@ pub(crate) fn lines(volume: &VolumeStatus, all: &[Transfer]) -> String {
         let error = transfer.error.as_ref().filter(|it| backups.errors.values().all(|e| e != *it));
         lines.extend(error.map(|error| ("error", error.clone())));
     }
-    lines.iter().map(|(name, value)| format!("{name:<10} {}\n", printable(value))).collect()
+    fields(&lines)
 }

@@ -1,20 +1,20 @@
 //! Formats targets, backups, transfers and protection for a terminal.
 
 use super::Listed;
-use crate::{args::time, commands::duration, table::Table};
+use crate::{
+    args::time,
+    commands::{duration, failing},
+    table::{Table, fields, or_blank},
+};
 use holdfast_api::types::{
     BackupStatus, BackupTargetStatus, ProtectionState, ProtectionStatus, TimeSpan, Transfer,
     TransferKind,
 };
-use holdfast_types::{size, text::printable};
+use holdfast_types::size;
 use std::time::Duration;
 
 fn interval(seconds: u64) -> String {
     humantime::format_duration(Duration::from_secs(seconds)).to_string()
-}
-
-fn fields(lines: &[(&str, String)]) -> String {
-    lines.iter().map(|(name, value)| format!("{name:<10} {}\n", printable(value))).collect()
 }
 
 pub(super) fn lag(lag_ms: u64) -> String {
@@ -33,21 +33,16 @@ pub(super) fn full_name(backup: &BackupStatus) -> String {
 }
 
 pub(super) fn targets(targets: &[BackupTargetStatus]) -> String {
-    let headings = ["TARGET", "URL", "ENDPOINT", "ACCESS", "RATE", "GRACE", "KEY", "WRAPPED BY"];
-    let mut table = Table::new(&headings, &[4]);
-    for target in targets {
-        table.row([
-            target.name.clone(),
-            target.url.clone(),
-            target.endpoint.clone().unwrap_or_default(),
-            if target.read_only { "read-only" } else { "read-write" }.to_owned(),
-            target.rate_bytes.map(|rate| format!("{}/s", size::show(rate))).unwrap_or_default(),
-            interval(target.grace_s),
-            target.key_id.clone(),
-            target.wrapped_by.clone().unwrap_or_default(),
-        ]);
-    }
-    table.to_string()
+    Table::of(targets)
+        .text("TARGET", |it| &it.name)
+        .text("URL", |it| &it.url)
+        .text("ENDPOINT", |it| or_blank(&it.endpoint))
+        .text("ACCESS", |it| if it.read_only { "read-only" } else { "read-write" })
+        .number("RATE", |it| or_blank(it.rate_bytes.map(|rate| format!("{}/s", size::show(rate)))))
+        .text("GRACE", |it| interval(it.grace_s))
+        .text("KEY", |it| &it.key_id)
+        .text("WRAPPED BY", |it| or_blank(&it.wrapped_by))
+        .to_string()
 }
 
 fn state(backup: &BackupStatus) -> String {
@@ -57,44 +52,35 @@ fn state(backup: &BackupStatus) -> String {
 
 /// A row for each backup. The ids appear if a name stands for several stored volumes.
 pub(super) fn backups<'a>(backups: impl Iterator<Item = &'a BackupStatus> + Clone) -> String {
-    let headings = ["BACKUP", "TARGET", "TAKEN", "STATE", "SIZE", "DATA", "UPLOADED", "VOLUME ID"];
-    let mut table = Table::new(&headings, &[4, 5, 6]);
     let mut ids = std::collections::BTreeMap::new();
     let is_ambiguous = backups
         .clone()
         .any(|it| *ids.entry((&it.target, &it.volume)).or_insert(&it.volume_id) != &it.volume_id);
-    for backup in backups {
-        let known = |bytes| if backup.complete { size::show(bytes) } else { String::new() };
-        table.row([
-            full_name(backup),
-            backup.target.clone(),
-            time::show(backup.taken_ms),
-            state(backup),
-            size::show(backup.size_bytes),
-            known(backup.data_bytes),
-            known(backup.uploaded_bytes),
-            backup.volume_id.clone(),
-        ]);
-    }
-    table.drop_last_columns(usize::from(!is_ambiguous));
-    table.to_string()
+    Table::of(backups)
+        .text("BACKUP", full_name)
+        .text("TARGET", |it| &it.target)
+        .text("TAKEN", |it| time::show(it.taken_ms))
+        .text("STATE", state)
+        .size("SIZE", |it| it.size_bytes)
+        .size("DATA", |it| it.complete.then_some(it.data_bytes))
+        .size("UPLOADED", |it| it.complete.then_some(it.uploaded_bytes))
+        .text("VOLUME ID", |it| &it.volume_id)
+        .only_if(is_ambiguous)
+        .to_string()
 }
 
 /// The backups, and below them the times that continuous protection can restore.
 pub(super) fn listing(found: &[Listed]) -> String {
-    let mut out = backups(found.iter().flat_map(|it| &it.volume.backups));
-    let mut table = Table::new(&["VOLUME", "TARGET", "RESTORABLE FROM", "UNTIL", "VOLUME ID"], &[]);
-    for Listed { target, volume } in found {
-        for span in &volume.restorable {
-            let (from, until) = (time::show_exact(span.from_ms), time::show_exact(span.until_ms));
-            let name = volume.settings.name.clone();
-            table.row([name, target.clone(), from, until, volume.id.clone()]);
-        }
-    }
-    if found.iter().any(|it| !it.volume.restorable.is_empty()) {
-        out += &format!("\n{table}");
-    }
-    out
+    let backups = backups(found.iter().flat_map(|it| &it.volume.backups));
+    let spans = found.iter().flat_map(|it| it.volume.restorable.iter().map(move |span| (it, span)));
+    let spans: Vec<_> = spans.collect();
+    let table = Table::of(&spans)
+        .text("VOLUME", |(it, _)| &it.volume.settings.name)
+        .text("TARGET", |(it, _)| &it.target)
+        .text("RESTORABLE FROM", |(_, span)| time::show_exact(span.from_ms))
+        .text("UNTIL", |(_, span)| time::show_exact(span.until_ms))
+        .text("VOLUME ID", |(it, _)| &it.volume.id);
+    if spans.is_empty() { backups } else { format!("{backups}\n{table}") }
 }
 
 pub(super) fn backup(backup: &BackupStatus) -> String {
@@ -117,10 +103,6 @@ pub(super) fn backup(backup: &BackupStatus) -> String {
     fields(&lines)
 }
 
-pub(super) fn failing(volume: &str, error: &str) -> String {
-    format!("FAILING: {}: {}\n", printable(volume), printable(error))
-}
-
 /// A transfer's lag if it has one, and otherwise its bytes.
 pub(super) fn progress(transfer: &Transfer) -> String {
     let done = size::show(transfer.done_bytes);
@@ -133,26 +115,20 @@ pub(super) fn progress(transfer: &Transfer) -> String {
 }
 
 pub(super) fn transfers(transfers: &[Transfer]) -> String {
-    let headings = ["VOLUME", "TRANSFER", "TARGET", "NODE", "PROGRESS"];
-    let (mut table, mut errors) = (Table::new(&headings, &[]), String::new());
-    for transfer in transfers {
-        let kind = match transfer.kind {
-            TransferKind::Backup => format!("backup {}", transfer.backup.as_deref().unwrap_or("")),
-            TransferKind::Restore => "restore".to_owned(),
-            TransferKind::Standby => "standby".to_owned(),
-            TransferKind::Protection => "protection".to_owned(),
-        };
-        let node = transfer.node.clone().unwrap_or_default();
-        table.row([
-            transfer.volume.clone(),
-            kind,
-            transfer.target.clone(),
-            node,
-            progress(transfer),
-        ]);
-        errors.extend(transfer.error.iter().map(|error| failing(&transfer.volume, error)));
-    }
-    table.to_string() + &errors
+    let kind = |transfer: &Transfer| match transfer.kind {
+        TransferKind::Backup => format!("backup {}", or_blank(&transfer.backup)),
+        TransferKind::Restore => "restore".to_owned(),
+        TransferKind::Standby => "standby".to_owned(),
+        TransferKind::Protection => "protection".to_owned(),
+    };
+    let table = Table::of(transfers)
+        .text("VOLUME", |it| &it.volume)
+        .text("TRANSFER", kind)
+        .text("TARGET", |it| &it.target)
+        .text("NODE", |it| or_blank(&it.node))
+        .text("PROGRESS", progress);
+    let errors = transfers.iter().filter_map(|it| Some(failing(&it.volume, it.error.as_ref()?)));
+    table.to_string() + &String::from_iter(errors)
 }
 
 pub(super) fn protection(status: &ProtectionStatus) -> String {

@@ -1,69 +1,42 @@
 //! `holdfast backup verify`.
 
-use super::{report, tables};
+use super::{connect, report, tables};
 use crate::{
-    args::{BackupRef, Output},
+    args::{BackupRef, CallArgs, FromArg},
     commands::{counted, show},
     failure::Failure,
 };
-use holdfast_api::{
-    client::Client,
-    types::{StoredVerified, VerifyStored},
-};
+use holdfast_api::types::{StoredVerified, VerifyStored};
 use holdfast_types::{size, text::printable};
 use std::process::ExitCode;
 
-/// What is verified.
-pub(super) enum Scope {
-    Backup(String),
-    Stored(VerifyStored),
-}
-
-impl Scope {
-    pub(super) fn new(
-        source: Option<&BackupRef>,
-        quick: bool,
-        accept_data_loss: bool,
-    ) -> Result<Self, Failure> {
-        match source.filter(|it| it.backup.is_some()) {
-            Some(_) if quick || accept_data_loss => Err(Failure::usage(
-                "--quick and --accept-data-loss apply to a volume; leave out @BACKUP".to_owned(),
-            )),
-            Some(backup) => Ok(Self::Backup(backup.to_string())),
-            None => {
-                let volume = source.map(ToString::to_string);
-                Ok(Self::Stored(VerifyStored { volume, quick, accept_data_loss }))
-            }
-        }
+/// Verifies one backup, a stored volume or a whole target.
+pub(super) async fn run(
+    source: Option<&BackupRef>,
+    request: VerifyStored,
+    from: &FromArg,
+    call: &CallArgs,
+) -> Result<ExitCode, Failure> {
+    let backup = source.filter(|it| it.backup.is_some());
+    if backup.is_some() && (request.quick || request.accept_data_loss) {
+        let message = "--quick and --accept-data-loss apply to a volume; leave out @BACKUP";
+        return Err(Failure::usage(message));
     }
-
-    pub(super) async fn verify(
-        &self,
-        client: &Client,
-        target: &str,
-        output: Output,
-    ) -> Result<ExitCode, Failure> {
-        match self {
-            Self::Backup(name) => {
-                let verified = client.verify_backup(target, name).await?;
-                show(&verified, output, |it| {
-                    format!("backup {name} {}\n", verdict(&it.problems, it.data_bytes))
-                })?;
-                Ok(report(&verified.problems))
-            }
-            Self::Stored(request) => {
-                let all = client.verify_stored(target, request).await?;
-                show(&all, output, |all| match all.is_empty() {
-                    true => format!("target {target} has no volumes\n"),
-                    false => all.iter().map(describe).collect(),
-                })?;
-                let problems = all
-                    .into_iter()
-                    .flat_map(|it| it.volume.damage.into_iter().chain(it.volume.error));
-                Ok(report(&problems.collect::<Vec<_>>()))
-            }
-        }
+    let (client, target) = connect(&call.api, from.from.as_deref()).await?;
+    if let Some(name) = backup {
+        let verified = client.verify_backup(&target, &name.to_string()).await?;
+        let verdict = verdict(&verified.problems, verified.data_bytes);
+        show(&verified, call.output, |_| format!("backup {name} {verdict}\n"))?;
+        return Ok(report(&verified.problems));
     }
+    let all = client.verify_stored(&target, &request).await?;
+    show(&all, call.output, |all| match all.is_empty() {
+        true => format!("target {target} has no volumes\n"),
+        false => all.iter().map(describe).collect(),
+    })?;
+    let problems =
+        all.into_iter().flat_map(|it| it.volume.damage.into_iter().chain(it.volume.error));
+    Ok(report(&problems.collect::<Vec<_>>()))
 }
 
 fn verdict(problems: &[String], data_bytes: u64) -> String {

@@ -17,12 +17,7 @@ pub(super) async fn expand(client: &Client, names: &[String]) -> Result<Vec<Stri
         };
         let filter = SnapshotFilter { volume: Some(range.volume.to_owned()), ..Default::default() };
         let selected = range.select(client.all_snapshots(filter).await?);
-        all.extend(
-            selected
-                .map_err(holdfast_api::client::ClientError::Refused)?
-                .into_iter()
-                .map(|it| it.id),
-        );
+        all.extend(selected.map_err(ClientError::Refused)?.into_iter().map(|it| it.id));
     }
     Ok(all)
 }
@@ -45,11 +40,10 @@ pub(super) fn describe(preview: &DeletionPreview) -> String {
         lines.push(format!("clones keep the data that they share: {}", preview.clones.join(", ")));
     }
     lines.extend(preview.blocked.iter().map(|it| format!("blocked for now: {}", printable(it))));
-    let mut table = Table::new(&["NODE", "PATH", "FREES"], &[2]);
-    for disk in &preview.disks {
-        let freed = disk.freed_bytes.map_or_else(|| "unknown".to_owned(), size::show);
-        table.row([disk.node.clone(), disk.path.clone(), freed]);
-    }
+    let table = Table::of(&preview.disks)
+        .text("NODE", |it| &it.node)
+        .text("PATH", |it| &it.path)
+        .number("FREES", |it| it.freed_bytes.map_or_else(|| "unknown".to_owned(), size::show));
     format!("{}\n\n{table}", lines.join("\n"))
 }
 

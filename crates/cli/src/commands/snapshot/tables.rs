@@ -1,28 +1,26 @@
 //! Formats snapshots and their differences for a terminal.
 
-use crate::{commands::counted, table::Table};
+use crate::{
+    commands::counted,
+    table::{Table, fields, or_blank},
+};
 use holdfast_api::types::{SnapshotDiff, SnapshotState, SnapshotStatus};
-use holdfast_types::{size, text::printable};
+use holdfast_types::size;
 
 /// A row for each snapshot; `usage` adds the space that it holds alone.
 pub(super) fn snapshots(snapshots: &[SnapshotStatus], usage: bool) -> String {
-    let headings =
-        ["SNAPSHOT", "CREATED", "SIZE", "STATE", "GROUP", "LABELS", "WRITTEN", "EXCLUSIVE"];
-    let mut table = Table::new(&headings, &[2, 6, 7]);
-    for snapshot in snapshots {
-        table.row([
-            snapshot.full_name(),
-            snapshot.created.clone(),
-            size::show(snapshot.size_bytes),
-            state(snapshot),
-            snapshot.group.clone().unwrap_or_default(),
-            labels(snapshot).collect::<Vec<_>>().join(","),
-            snapshot.written_bytes.map(size::show).unwrap_or_default(),
-            snapshot.exclusive_bytes.map(size::show).unwrap_or_default(),
-        ]);
-    }
-    table.drop_last_columns(2 * usize::from(!usage));
-    table.to_string()
+    Table::of(snapshots)
+        .text("SNAPSHOT", SnapshotStatus::full_name)
+        .text("CREATED", |it| &it.created)
+        .size("SIZE", |it| it.size_bytes)
+        .text("STATE", state)
+        .text("GROUP", |it| or_blank(&it.group))
+        .text("LABELS", |it| labels(it).collect::<Vec<_>>().join(","))
+        .size("WRITTEN", |it| it.written_bytes)
+        .only_if(usage)
+        .size("EXCLUSIVE", |it| it.exclusive_bytes)
+        .only_if(usage)
+        .to_string()
 }
 
 fn labels(snapshot: &SnapshotStatus) -> impl Iterator<Item = String> {
@@ -50,24 +48,19 @@ pub(super) fn snapshot(snapshot: &SnapshotStatus) -> String {
         ("size", format!("{} ({} bytes)", size::show(snapshot.size_bytes), snapshot.size_bytes)),
         ("exclusive", exclusive),
     ];
-    lines.extend(
-        snapshot
-            .written_bytes
-            .map(|it| ("written", format!("{} since the previous snapshot", size::show(it)))),
-    );
+    let written = snapshot.written_bytes.map(size::show);
+    lines.extend(written.map(|it| ("written", format!("{it} since the previous snapshot"))));
     lines.extend(snapshot.encrypted.then(|| ("encrypted", "with its volume's key".to_owned())));
     lines.extend(snapshot.group.clone().map(|group| ("group", group)));
     lines.extend(snapshot.schedule.clone().map(|schedule| ("schedule", schedule)));
     lines.extend(snapshot.clones.iter().map(|clone| ("clone", clone.clone())));
     lines.extend(labels(snapshot).map(|label| ("label", label)));
-    lines.iter().map(|(name, value)| format!("{name:<10} {}\n", printable(value))).collect()
+    fields(&lines)
 }
 
 pub(super) fn diff(diff: &SnapshotDiff) -> String {
-    let mut table = Table::new(&["OFFSET", "LENGTH"], &[0, 1]);
-    for range in &diff.ranges {
-        table.row([range.offset.to_string(), range.length.to_string()]);
-    }
+    let table =
+        Table::of(&diff.ranges).number("OFFSET", |it| it.offset).number("LENGTH", |it| it.length);
     format!(
         "{table}\n{} of {} in {}, at a granularity of {}\n",
         size::show(diff.ranges.iter().map(|range| range.length).sum()),

@@ -254,11 +254,8 @@ fn fit(columns: &[Column], rows: &[Vec<Cell>], sort: usize, width: usize) -> Vec
             "READ/s" | "WRITE/s" => "999.9MiB".len(),
             _ => "99999".len(),
         };
-        cells
-            .max()
-            .unwrap_or(0)
-            .max(columns[at].heading.len() + usize::from(at == sort))
-            .max(minimum)
+        let heading = columns[at].heading.len() + usize::from(at == sort);
+        cells.fold(heading.max(minimum), usize::max)
     };
     let narrow = (0..columns.len()).map(|at| (at, wanted(at).min(TEXT_WIDTH_MIN)));
     let mut shown: Vec<(usize, usize)> = narrow.collect();

@@ -1,6 +1,6 @@
 //! `holdfast volume export`
 
-use super::{failed, report, temporary_name, with_nbd_export};
+use super::{failed, finish, temporary_name, with_nbd_export};
 use crate::{
     args::{CallArgs, DataSource, EncodingArgs},
     failure::Failure,
@@ -15,8 +15,6 @@ use holdfast_api::{
 };
 use holdfast_device::Source;
 use holdfast_image::{Output, qemu_img};
-use holdfast_types::{size, text::printable};
-use serde::Serialize;
 use std::{path::PathBuf, time::Duration};
 
 /// How long a node may take to notice that a finished copy has disconnected.
@@ -44,16 +42,6 @@ pub(crate) struct ImageExportArgs {
     call: CallArgs,
 }
 
-/// The result of an export.
-#[derive(Serialize)]
-struct ExportedImage {
-    source: String,
-    image: String,
-    format: String,
-    compression: String,
-    size_bytes: u64,
-}
-
 pub(crate) async fn export(args: &ImageExportArgs) -> Result<(), Failure> {
     let cannot = |error: std::io::Error| failed("export to", &args.image, error);
     qemu_img::check_installed().map_err(cannot)?;
@@ -72,15 +60,14 @@ pub(crate) async fn export(args: &ImageExportArgs) -> Result<(), Failure> {
             let create =
                 CreateSnapshot { name: temporary_name("export"), ..CreateSnapshot::default() };
             let name = format!("{volume}@{}", create.name);
-            client.create_snapshot(volume.as_str(), &create).await.map_err(
-                |error| match error {
-                    ClientError::NoAnswer { .. } => {
-                        format!("{error}; if the temporary snapshot {name} appears, delete it")
-                            .into()
-                    }
-                    error => Failure::from(error),
-                },
-            )?;
+            let created = client.create_snapshot(volume.as_str(), &create).await;
+            if let Err(error @ ClientError::NoAnswer { .. }) = created {
+                return Err(format!(
+                    "{error}; if the temporary snapshot {name} appears, delete it"
+                )
+                .into());
+            }
+            created?;
             let exported = export_snapshot(&client, &name, &image, args, &mut interrupts).await;
             if let Err(error) = client.delete_snapshot(&name).await {
                 remark(&format!("cannot delete the temporary snapshot {name}: {error}"));
@@ -88,19 +75,7 @@ pub(crate) async fn export(args: &ImageExportArgs) -> Result<(), Failure> {
             exported?
         }
     };
-    let (source, is_stdout) = (args.source.to_string(), image.is_stdout());
-    let (format, compression) = (image.format.to_string(), image.compression.to_string());
-    image.finish().map_err(cannot)?;
-    let exported = ExportedImage {
-        source,
-        image: args.image.display().to_string(),
-        format,
-        compression,
-        size_bytes,
-    };
-    report(&exported, args.call.output, is_stdout, |it| {
-        format!("exported {} ({}) to {}\n", it.source, size::show(size_bytes), printable(&it.image))
-    })
+    finish(image, &args.image, args.source.to_string(), size_bytes, None, args.call.output)
 }
 
 /// Copies a snapshot and returns its size. The snapshot stays attached if others have attached it

@@ -92,9 +92,8 @@ pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
     let imported: Result<Changed, Failure> = async {
         let volume = attached?.volume;
         let copy = async |target: &Source| {
-            interrupts
-                .run(async { image::import(image, target, size_bytes).await.map_err(cannot) })
-                .await
+            let copy = image::import(image, target, size_bytes);
+            interrupts.run(async { copy.await.map_err(cannot) }).await
         };
         with_nbd_export(&client, &status, &volume, None, copy).await?;
         Ok(own.detach_volume(name).await?)
