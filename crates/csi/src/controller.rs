@@ -2,8 +2,8 @@
 //!
 //! A volume stays attached to a node until it is unpublished there. Another node can take it
 //! earlier only if the first is *gone*, which means that no node has heard from it for
-//! [`Config::gone_after`](crate::Config::gone_after). The old node is then fenced: requests under
-//! its attachment are rejected, so it does not matter whether it is dead or partitioned.
+//! [`Config::gone_after`]. The old node is then fenced: requests under its attachment are rejected,
+//! so it does not matter whether it is dead or partitioned.
 
 mod backup;
 mod capacity;
@@ -17,22 +17,24 @@ mod snapshot;
 mod source;
 
 use crate::{
+    Config,
     capability::VolumeUsageMode,
     ids::VolumeHandle,
     parameters::{Parameters, is_luks},
     proto::{self, controller_server::Controller, controller_service_capability::rpc},
-    status::{is_no_volume, missing, of_api},
+    status::{found, missing, of_api, require},
     topology,
     volume_locks::VolumeLocks,
 };
 use holdfast_api::{
     client::{Client, ClientError},
     types::{
-        ChangeSettings, Expect, ResizeVolume, SetPlacement, SetReplicas, VolumePatch, VolumePhase,
-        VolumeStatus,
+        ChangeSettings, Expect, Reason, ResizeVolume, SetPlacement, SetReplicas, VolumePatch,
+        VolumePhase, VolumeStatus,
     },
 };
 use holdfast_kubernetes::Shares;
+use proto::validate_volume_capabilities_response::Confirmed;
 use std::{collections::HashMap, time::Duration};
 use tonic::{Request, Response, Status};
 
@@ -68,7 +70,8 @@ pub(crate) struct ControllerService {
 }
 
 impl ControllerService {
-    pub(crate) fn new(client: Client, gone_after: Duration, shares: Option<Shares>) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
+        let Config { client, gone_after, shares, .. } = config.clone();
         let (locks, snapshot_locks) = Default::default();
         Self { client, gone_after, shares, locks, snapshot_locks }
     }
@@ -96,10 +99,7 @@ impl ControllerService {
         if volume.id.is_some() || self.shares.is_none() {
             return Ok(volume.id.clone());
         }
-        match self.client.volume(&volume.name).await {
-            Err(error) if is_no_volume(&error) => Ok(None),
-            found => Ok(Some(found.map_err(|error| of_api(&error))?.id)),
-        }
+        Ok(found(self.client.volume(&volume.name).await, Reason::NoVolume)?.map(|it| it.id))
     }
 
     /// Runs `work` under the lock of a volume, given by its handle or name. The work completes even
@@ -113,26 +113,18 @@ impl ControllerService {
         F: Future<Output = Result<T, Status>> + Send + 'static,
         T: Send + 'static,
     {
-        if volume_id.is_empty() {
-            return Err(missing("volume id"));
-        }
+        require(&volume_id, "volume id")?;
         let name = volume_id.split('.').next().unwrap_or_default().to_owned();
         self.locks.take(&name, work(self.clone(), volume_id)).await
     }
 
     /// The volume that a request names.
     async fn find(&self, volume_id: &str) -> Result<VolumeStatus, Status> {
-        if volume_id.is_empty() {
-            return Err(missing("volume id"));
-        }
+        require(volume_id, "volume id")?;
         let none = || Status::not_found(format!("there is no volume {volume_id}"));
         let handle = VolumeHandle::parse(volume_id).ok_or_else(none)?;
-        let volume = match self.client.volume(&handle.name).await {
-            Err(error) if is_no_volume(&error) => return Err(none()),
-            volume => volume.map_err(|error| of_api(&error))?,
-        };
-        let is_active = volume.phase == VolumePhase::Active && handle.is(&volume.id);
-        if is_active { Ok(volume) } else { Err(none()) }
+        let volume = found(self.client.volume(&handle.name).await, Reason::NoVolume)?;
+        volume.filter(|it| it.phase == VolumePhase::Active && handle.is(&it.id)).ok_or_else(none)
     }
 
     /// Returns a client whose changes require this volume id, so that they cannot affect a later
@@ -146,14 +138,10 @@ impl ControllerService {
         // change consults the metadata group.
         let Some(volume) = VolumeHandle::parse(volume_id) else { return Ok(()) };
         let id = self.id_of(&volume).await?;
-        match (self.only(volume.id).delete_volume(&volume.name).await, id) {
-            (Err(error), _) if !is_no_volume(&error) => Err(of_api(&error)),
-            (_, Some(id)) => {
-                self.delete_share(&id).await?;
-                self.remove_scheduled(&volume.name, &id).await
-            }
-            (_, None) => Ok(()),
-        }
+        found(self.only(volume.id).delete_volume(&volume.name).await, Reason::NoVolume)?;
+        let Some(id) = id else { return Ok(()) };
+        self.delete_share(&id).await?;
+        self.remove_scheduled(&volume.name, &id).await
     }
 
     /// Grows a volume to at least the requested size, and returns the resulting size in bytes.
@@ -163,15 +151,12 @@ impl ControllerService {
             return size.check(volume.size_bytes).map(|()| volume.size_bytes);
         }
         let resize = ResizeVolume { size_bytes: size.least };
-        match self.only(Some(volume.id)).resize_volume(&volume.name, &resize).await {
-            Ok(changed) => Ok(changed.volume.size_bytes),
-            Err(error) => Err(of_api(&error)),
-        }
+        let resized = self.only(Some(volume.id)).resize_volume(&volume.name, &resize).await;
+        Ok(resized.map_err(of_api)?.volume.size_bytes)
     }
 
-    async fn modify(&self, volume_id: &str, to: Parameters) -> Result<(), Status> {
-        let volume = self.find(volume_id).await?;
-        self.set(&volume, to.settings).await.map_err(|error| of_api(&error))
+    async fn modify(&self, volume_id: &str, settings: VolumePatch) -> Result<(), Status> {
+        self.set(&self.find(volume_id).await?, settings).await.map_err(of_api)
     }
 
     /// Changes a volume's settings at once or, on a node of an earlier release, through its routes.
@@ -226,8 +211,7 @@ impl Controller for ControllerService {
         &self,
         request: Request<proto::ControllerPublishVolumeRequest>,
     ) -> Result<Response<proto::ControllerPublishVolumeResponse>, Status> {
-        let request = request.into_inner();
-        let (id, asked) = publish::AttachRequest::of(request)?;
+        let (id, asked) = publish::AttachRequest::of(request.into_inner())?;
         let published = self.change(id, |this, id| async move { this.publish(&id, &asked).await });
         let publish_context = published.await?;
         Ok(Response::new(proto::ControllerPublishVolumeResponse { publish_context }))
@@ -256,22 +240,14 @@ impl Controller for ControllerService {
         let usable = VolumeUsageMode::of_all(&asked.volume_capabilities)
             .and_then(|usages| self.check_usable(&usages, &asked.volume_context))
             .and_then(|()| Parameters::of_new(&asked.parameters, &asked.mutable_parameters));
-        let answer = match usable {
-            Err(why) => proto::ValidateVolumeCapabilitiesResponse {
-                confirmed: None,
-                message: why.message().to_owned(),
-            },
-            Ok(_) => proto::ValidateVolumeCapabilitiesResponse {
-                confirmed: Some(proto::validate_volume_capabilities_response::Confirmed {
-                    volume_context: asked.volume_context,
-                    volume_capabilities: asked.volume_capabilities,
-                    parameters: asked.parameters,
-                    mutable_parameters: asked.mutable_parameters,
-                }),
-                message: String::new(),
-            },
-        };
-        Ok(Response::new(answer))
+        let message = usable.as_ref().err().map_or("", Status::message).to_owned();
+        let confirmed = usable.ok().map(|_| Confirmed {
+            volume_context: asked.volume_context,
+            volume_capabilities: asked.volume_capabilities,
+            parameters: asked.parameters,
+            mutable_parameters: asked.mutable_parameters,
+        });
+        Ok(Response::new(proto::ValidateVolumeCapabilitiesResponse { confirmed, message }))
     }
 
     async fn list_volumes(
@@ -280,7 +256,7 @@ impl Controller for ControllerService {
     ) -> Result<Response<proto::ListVolumesResponse>, Status> {
         let proto::ListVolumesRequest { max_entries, starting_token } = request.into_inner();
         let page = describe::Page::of(max_entries, &starting_token)?;
-        let volumes = self.client.volumes().await.map_err(|error| of_api(&error))?;
+        let volumes = self.client.volumes().await.map_err(of_api)?;
         Ok(Response::new(page.of_volumes(volumes, &self.shares_in_use().await?)))
     }
 
@@ -298,13 +274,13 @@ impl Controller for ControllerService {
                 .and_then(|usage| self.check_usable(&[usage], &parameters.context))
                 .is_ok()
         });
-        let nodes = self.client.nodes().await.map_err(|error| of_api(&error))?;
+        let nodes = self.client.nodes().await.map_err(of_api)?;
         // All members report the same capacity. A node whose driver has registered before it joined
         // the cluster reports none.
         let node = asked.accessible_topology.as_ref().and_then(topology::node);
         let is_member = node.is_none_or(|name| nodes.iter().any(|it| it.name == *name));
         let (available, largest) = match usable && is_member {
-            true => capacity::of(&self.client, parameters).await.map_err(|error| of_api(&error))?,
+            true => capacity::of(&self.client, parameters).await.map_err(of_api)?,
             false => (0, 0),
         };
         Ok(Response::new(proto::GetCapacityResponse {
@@ -361,12 +337,9 @@ impl Controller for ControllerService {
         request: Request<proto::ControllerModifyVolumeRequest>,
     ) -> Result<Response<proto::ControllerModifyVolumeResponse>, Status> {
         let asked = request.into_inner();
-        if asked.volume_id.is_empty() {
-            return Err(missing("volume id"));
-        }
         self.find(&asked.volume_id).await?;
         let to = Parameters::of_change(&asked.mutable_parameters)?;
-        let work = |this: Self, id: String| async move { this.modify(&id, to).await };
+        let work = |this: Self, id: String| async move { this.modify(&id, to.settings).await };
         self.change(asked.volume_id, work).await?;
         Ok(Response::new(proto::ControllerModifyVolumeResponse {}))
     }
@@ -386,7 +359,7 @@ impl Controller for ControllerService {
     ) -> Result<Response<proto::ControllerListVolumeHealthResponse>, Status> {
         let asked = request.into_inner();
         let page = describe::Page::of(asked.max_entries, &asked.starting_token)?;
-        let volumes = self.client.volumes().await.map_err(|error| of_api(&error))?;
+        let volumes = self.client.volumes().await.map_err(of_api)?;
         Ok(Response::new(page.of_health(volumes)))
     }
 

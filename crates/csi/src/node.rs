@@ -10,14 +10,15 @@ mod stage;
 mod stats;
 
 use crate::{
+    Config,
     ids::VolumeHandle,
     proto::{self, node_server::Node, node_service_capability::rpc},
-    status::{missing, of_api},
+    status::{of_api, of_device, require},
     topology,
     volume_locks::VolumeLocks,
 };
 use holdfast_api::client::Client;
-use holdfast_device::{DeviceChoice, ListedDevice, bound};
+use holdfast_device::{DeviceChoice, ListedDevice, bound, unbind};
 use holdfast_io::mountinfo::resolved;
 use holdfast_kubernetes::Shares;
 use std::path::{Path, PathBuf};
@@ -52,20 +53,16 @@ pub(crate) struct NodeService {
 }
 
 impl NodeService {
-    pub(crate) fn new(
-        client: Client,
-        name: Option<String>,
-        needs_supervisor: bool,
-        devices: DeviceChoice,
-        shares: Option<Shares>,
-    ) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
+        let Config { client, node_name: name, needs_supervisor, devices, shares, .. } =
+            config.clone();
         Self { client, name, needs_supervisor, devices, shares, locks: VolumeLocks::default() }
     }
 
     async fn node_name(&self) -> Result<String, Status> {
         match &self.name {
             Some(name) => Ok(name.clone()),
-            None => Ok(self.client.status().await.map_err(|error| of_api(&error))?.name),
+            None => Ok(self.client.status().await.map_err(of_api)?.name),
         }
     }
 
@@ -96,9 +93,7 @@ impl NodeService {
 }
 
 fn handle(volume_id: &str) -> Result<VolumeHandle, Status> {
-    if volume_id.is_empty() {
-        return Err(missing("volume id"));
-    }
+    require(volume_id, "volume id")?;
     let none = || Status::not_found(format!("there is no volume {volume_id}"));
     VolumeHandle::parse(volume_id).ok_or_else(none)
 }
@@ -106,6 +101,23 @@ fn handle(volume_id: &str) -> Result<VolumeHandle, Status> {
 /// The device of a volume on this machine.
 fn device(handle: &VolumeHandle) -> Option<ListedDevice> {
     holdfast_device::find(&handle.name).filter(|device| handle.is(&device.record.order.volume_id))
+}
+
+/// The device of a volume that must have one on this machine.
+fn staged_device(volume: &VolumeHandle) -> Result<ListedDevice, Status> {
+    let none = || format!("volume {} has no device on this machine", volume.name);
+    device(volume).ok_or_else(|| Status::not_found(none()))
+}
+
+/// The error for a path at which a volume is neither staged nor published.
+fn not_at(volume: &VolumeHandle, path: &Path) -> Status {
+    let (name, path) = (&volume.name, path.display());
+    Status::not_found(format!("volume {name} is not staged or published at {path}"))
+}
+
+/// The error for a volume that cannot be unstaged, because a container has it at `path`.
+fn still_published(name: &str, path: &Path) -> Status {
+    Status::failed_precondition(format!("volume {name} is still published at {}", path.display()))
 }
 
 /// Runs work that may wait for disks or other programs on the blocking thread pool.
@@ -147,9 +159,7 @@ impl Node for NodeService {
         request: Request<proto::NodeUnstageVolumeRequest>,
     ) -> Result<Response<proto::NodeUnstageVolumeResponse>, Status> {
         let asked = request.into_inner();
-        if asked.volume_id.is_empty() {
-            return Err(missing("volume id"));
-        }
+        require(&asked.volume_id, "volume id")?;
         let dir = path(&asked.staging_target_path, "staging path")?;
         let work = |_, volume| blocking(move || stage::unstage(&volume, &dir));
         self.change(&asked.volume_id, work).await?;
@@ -171,11 +181,9 @@ impl Node for NodeService {
         request: Request<proto::NodeUnpublishVolumeRequest>,
     ) -> Result<Response<proto::NodeUnpublishVolumeResponse>, Status> {
         let asked = request.into_inner();
-        if asked.volume_id.is_empty() {
-            return Err(missing("volume id"));
-        }
+        require(&asked.volume_id, "volume id")?;
         let target = path(&asked.target_path, "target path")?;
-        let work = |_, _| blocking(move || publish::unpublish(&target));
+        let work = |_, _| blocking(move || unbind(&target).map_err(of_device));
         self.change(&asked.volume_id, work).await?;
         Ok(Response::new(proto::NodeUnpublishVolumeResponse {}))
     }
@@ -196,9 +204,7 @@ impl Node for NodeService {
         request: Request<proto::NodeExpandVolumeRequest>,
     ) -> Result<Response<proto::NodeExpandVolumeResponse>, Status> {
         let asked = request.into_inner();
-        if asked.volume_id.is_empty() {
-            return Err(missing("volume id"));
-        }
+        require(&asked.volume_id, "volume id")?;
         let path = path(&asked.volume_path, "volume path")?;
         let least = asked.capacity_range.map_or(0, |range| range.required_bytes);
         let work = |this: Self, volume| async move { this.expand(volume, path, least).await };
@@ -252,5 +258,5 @@ impl Node for NodeService {
 }
 
 fn path(text: &str, what: &str) -> Result<PathBuf, Status> {
-    if text.is_empty() { Err(missing(what)) } else { Ok(resolved(Path::new(text))) }
+    require(text, what).map(|()| resolved(Path::new(text)))
 }

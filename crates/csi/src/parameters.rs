@@ -114,35 +114,26 @@ impl Parameters {
 
     /// Returns the first setting in which the volume differs from these parameters.
     pub(crate) fn differs(&self, volume: &VolumeStatus) -> Option<&'static str> {
-        let tags = &volume.placement.tags;
-        let differs = |is: bool, what| is.then_some(what);
+        let (settings, placement) = (&self.settings, &volume.placement);
         // A volume starts with a lower minimum in a cluster that is too small for the requested one.
         let is_other_minimum = |it: u8| {
             it < volume.min_replicas
                 || it > volume.min_replicas
                     && volume.by_stripe().all(|stripe| stripe.replicas.len() >= usize::from(it))
         };
-        differs(
-            self.settings.replicas.is_some_and(|it| it != volume.replicas_wanted),
-            "number of replicas",
-        )
-        .or_else(|| {
-            differs(self.settings.min_replicas.is_some_and(is_other_minimum), "minReplicas")
-        })
-        .or_else(|| {
-            differs(self.stripes.is_some_and(|it| it != volume.stripes.unwrap_or(1)), "stripes")
-        })
-        .or_else(|| differs(self.encryption.is_missing_from(volume), ENCRYPTION))
-        .or_else(|| differs(self.settings.tags.as_ref().is_some_and(|it| it != tags), "tags"))
-        .or_else(|| {
-            differs(self.settings.zones.is_some_and(|it| it != volume.placement.zones), "zones")
-        })
-        .or_else(|| {
-            differs(
-                self.block_bytes.is_some_and(|it| it != volume.logical_block_bytes),
-                "block size",
-            )
-        })
+        let differences = [
+            (
+                "number of replicas",
+                settings.replicas.is_some_and(|it| it != volume.replicas_wanted),
+            ),
+            ("minReplicas", settings.min_replicas.is_some_and(is_other_minimum)),
+            ("stripes", self.stripes.is_some_and(|it| it != volume.stripes.unwrap_or(1))),
+            (ENCRYPTION, self.encryption.is_missing_from(volume)),
+            ("tags", settings.tags.as_ref().is_some_and(|it| *it != placement.tags)),
+            ("zones", settings.zones.is_some_and(|it| it != placement.zones)),
+            ("block size", self.block_bytes.is_some_and(|it| it != volume.logical_block_bytes)),
+        ];
+        differences.into_iter().find_map(|(what, differs)| differs.then_some(what))
     }
 }
 

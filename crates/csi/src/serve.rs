@@ -48,51 +48,30 @@ pub struct Config {
 pub async fn serve(config: Config, end: impl Future<Output = ()>) -> io::Result<()> {
     let listener = listen(&config).await?;
     tracing::info!(socket = %config.socket.display(), "the CSI driver is listening");
-    let Config {
-        client,
-        controls,
-        mounts,
-        node_name,
-        needs_supervisor,
-        devices,
-        trim_every,
-        gone_after,
-        socket,
-        shares,
-    } = config;
-    if mounts && !needs_supervisor {
+    if config.mounts && !config.needs_supervisor {
         std::thread::spawn(holdfast_device::recover_orphans);
     }
-    if mounts {
+    if config.mounts {
         // The kubelet has the driver's name in each staging path.
         let is_staged = |dir: &std::path::Path| dir.iter().any(|part| part == crate::DRIVER);
         std::thread::spawn(move || holdfast_share::client::keep_alive(is_staged));
-        if let Some(interval) = trim_every {
+        if let Some(interval) = config.trim_every {
             std::thread::spawn(move || {
                 holdfast_device::trim_every(interval, |_, dir| is_staged(dir))
             });
         }
     }
-    let controller =
-        controls.then(|| ControllerService::new(client.clone(), gone_after, shares.clone()));
-    let node = mounts.then(|| {
-        NodeServer::new(NodeService::new(
-            client.clone(),
-            node_name,
-            needs_supervisor,
-            devices,
-            shares,
-        ))
-    });
+    let controller = config.controls.then(|| ControllerService::new(&config));
+    let node = config.mounts.then(|| NodeServer::new(NodeService::new(&config)));
     let served = Server::builder()
-        .add_service(IdentityServer::new(IdentityService { client }))
+        .add_service(IdentityServer::new(IdentityService { client: config.client }))
         .add_optional_service(controller.clone().map(GroupControllerServer::new))
         .add_optional_service(controller.clone().map(SnapshotMetadataServer::new))
         .add_optional_service(controller.map(ControllerServer::new))
         .add_optional_service(node)
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), end)
         .await;
-    let _ = fs::remove_file(socket);
+    let _ = fs::remove_file(config.socket);
     served.map_err(io::Error::other)
 }
 
@@ -104,10 +83,8 @@ async fn listen(config: &Config) -> io::Result<UnixListener> {
     }
     if fs::symlink_metadata(socket).is_ok_and(|there| there.file_type().is_socket()) {
         if UnixStream::connect(socket).await.is_ok() {
-            return Err(io::Error::new(
-                io::ErrorKind::AddrInUse,
-                "another process is listening on this socket",
-            ));
+            let cause = "another process is listening on this socket";
+            return Err(io::Error::new(io::ErrorKind::AddrInUse, cause));
         }
         fs::remove_file(socket)?;
     }

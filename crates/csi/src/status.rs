@@ -8,8 +8,8 @@ use holdfast_device::Error;
 use tonic::{Code, Status};
 
 /// Converts a refusal from a node's API, or a failure to reach it.
-pub(crate) fn of_api(error: &ClientError) -> Status {
-    let code = match error {
+pub(crate) fn of_api(error: ClientError) -> Status {
+    let code = match &error {
         ClientError::NotRunning { .. } | ClientError::NoAnswer { .. } => Code::Unavailable,
         ClientError::Refused(body) => match (body.reason, body.code) {
             (Reason::Exists, _) => Code::AlreadyExists,
@@ -36,7 +36,7 @@ pub(crate) fn of_api(error: &ClientError) -> Status {
 }
 
 /// Converts the error of a device operation.
-pub(crate) fn of_device(error: &Error) -> Status {
+pub(crate) fn of_device(error: Error) -> Status {
     let code = match error {
         Error::NeedsRoot => Code::PermissionDenied,
         Error::OtherVolume(_)
@@ -50,19 +50,20 @@ pub(crate) fn of_device(error: &Error) -> Status {
     Status::new(code, error.to_string())
 }
 
-/// Whether the volume does not exist.
-pub(crate) fn is_no_volume(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused(body) if body.reason == Reason::NoVolume)
+/// Returns `None` if the node has refused the request for the reason `absent`.
+pub(crate) fn found<T>(
+    answer: Result<T, ClientError>,
+    absent: Reason,
+) -> Result<Option<T>, Status> {
+    match answer {
+        Err(ClientError::Refused(body)) if body.reason == absent => Ok(None),
+        answer => answer.map(Some).map_err(of_api),
+    }
 }
 
-/// Whether the snapshot or group does not exist.
-pub(crate) fn is_no_snapshot(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused(body) if body.reason == Reason::NoSnapshot)
-}
-
-/// Whether the target has no such backup.
-pub(crate) fn is_no_backup(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused(body) if body.reason == Reason::NoBackup)
+/// Refuses a request in which a required text is empty.
+pub(crate) fn require(text: &str, what: &str) -> Result<(), Status> {
+    if text.is_empty() { Err(missing(what)) } else { Ok(()) }
 }
 
 /// Returns the error for a request that lacks a required field.

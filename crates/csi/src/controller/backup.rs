@@ -8,12 +8,12 @@ use super::ControllerService;
 use crate::{
     backup_policy::BackupPolicy,
     ids::{BackupHandle, VolumeHandle},
-    status::{is_no_backup, of_api},
+    status::{found, of_api},
 };
 use holdfast_api::{
     client::ClientError,
     types::{
-        BackupStatus, Changed, CreateBackup, CreateVolume, RestoreVolume, TransferKind,
+        BackupStatus, Changed, CreateBackup, CreateVolume, Reason, RestoreVolume, TransferKind,
         VolumeFilter, VolumePatch,
     },
 };
@@ -25,13 +25,11 @@ impl ControllerService {
         &self,
         handle: BackupHandle<'_>,
     ) -> Result<Option<BackupStatus>, Status> {
-        match self.client.backup(handle.target, &handle.path()).await {
-            // Require a match by id. The API also accepts a volume's name, which could later mean
-            // another volume.
-            Ok(backup) => Ok(Some(backup).filter(|it| it.volume_id == handle.volume_id)),
-            Err(error) if is_no_backup(&error) => Ok(None),
-            Err(error) => Err(of_api(&error)),
-        }
+        let backup =
+            found(self.client.backup(handle.target, &handle.path()).await, Reason::NoBackup)?;
+        // Require a match by id. The API also accepts a volume's name, which could later mean
+        // another volume.
+        Ok(backup.filter(|it| it.volume_id == handle.volume_id))
     }
 
     /// Starts the backup unless it exists, and returns when its snapshot has been taken.
@@ -58,14 +56,14 @@ impl ControllerService {
         let name = Some(name.to_owned());
         let create = CreateBackup { sources: vec![volume.name], name, ..CreateBackup::default() };
         let started = self.client.create_backup(target, &create).await;
-        let started = started.map_err(|error| of_api(&error))?.pop();
+        let started = started.map_err(of_api)?.pop();
         started.ok_or_else(|| Status::aborted("the backup was cancelled as it started"))
     }
 
     /// Fails while the backup's upload fails, or that of an earlier backup for which it waits.
     async fn check_upload(&self, volume: &str, target: &str, name: &str) -> Result<(), Status> {
         let filter = VolumeFilter { volume: Some(volume.to_owned()) };
-        let mut uploads = self.client.transfers(filter).await.map_err(|error| of_api(&error))?;
+        let mut uploads = self.client.transfers(filter).await.map_err(of_api)?;
         uploads.retain(|it| it.kind == TransferKind::Backup && it.target == target);
         let is_running = uploads.iter().any(|it| it.backup.as_deref() == Some(name));
         match uploads.into_iter().find_map(|it| it.error).filter(|_| is_running) {
@@ -84,10 +82,8 @@ impl ControllerService {
         if self.lookup_backup(handle).await?.is_none() {
             return Ok(());
         }
-        match self.client.delete_backup(handle.target, &handle.path()).await {
-            Err(error) if !is_no_backup(&error) => Err(of_api(&error)),
-            _ => Ok(()),
-        }
+        let deleted = self.client.delete_backup(handle.target, &handle.path()).await;
+        found(deleted, Reason::NoBackup).map(drop)
     }
 
     /// Returns the size of a backup from which `create` can be restored.
@@ -106,7 +102,7 @@ impl ControllerService {
         if let Some(wanted) = create.logical_block_bytes {
             let filter = VolumeFilter { volume: Some(backup.volume_id) };
             let stored = self.client.stored_volumes(target, filter).await;
-            let stored = stored.map_err(|error| of_api(&error))?;
+            let stored = stored.map_err(of_api)?;
             if stored.iter().any(|it| it.settings.logical_block_bytes != wanted) {
                 return Err(Status::invalid_argument(format!(
                     "backup {path} does not have the class's block size of {wanted} bytes"
@@ -147,16 +143,14 @@ impl ControllerService {
 
     /// Refuses a policy before its volume is created, if the cluster cannot write to its target.
     pub(super) async fn check_policy(&self, policy: &BackupPolicy) -> Result<(), Status> {
-        let targets = self.client.backup_targets().await.map_err(|error| of_api(&error))?;
+        let targets = self.client.backup_targets().await.map_err(of_api)?;
         let problem = match targets.iter().find(|it| it.name == policy.target) {
             Some(target) if !target.read_only => return Ok(()),
             Some(_) => "is read-only",
             None => "does not exist; see `holdfast backup target list`",
         };
-        Err(Status::failed_precondition(format!(
-            "the class's backup target {} {problem}",
-            policy.target
-        )))
+        let target = &policy.target;
+        Err(Status::failed_precondition(format!("the class's backup target {target} {problem}")))
     }
 
     /// Gives a new volume its schedules and its protection. Both are idempotent.

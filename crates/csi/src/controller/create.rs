@@ -6,7 +6,7 @@ use crate::{
     ids::volume_name,
     parameters::{ENCRYPTION, Encryption, Parameters},
     proto,
-    status::{missing, of_api},
+    status::{of_api, require},
     topology,
 };
 use holdfast_api::{
@@ -23,6 +23,8 @@ const DEFAULT_BYTES: u64 = 10 << 30;
 /// The key in a volume's context for a `minReplicas` that the cluster was too small for.
 /// `holdfast-kubernetes` sets that minimum once the volume can meet it.
 const PENDING_MINIMUM: &str = "pendingMinReplicas";
+/// The errors that the retry of a successful creation can get.
+const REPEATED: [Code; 3] = [Code::AlreadyExists, Code::NotFound, Code::OutOfRange];
 
 /// The capacity range of a request, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,9 +80,7 @@ pub(super) struct VolumeRequest {
 
 impl VolumeRequest {
     pub(super) fn of(request: proto::CreateVolumeRequest) -> Result<Self, Status> {
-        if request.name.is_empty() {
-            return Err(missing("name"));
-        }
+        require(&request.name, "name")?;
         let usages = VolumeUsageMode::of_all(&request.volume_capabilities)?;
         let source = request.volume_content_source;
         let mut size = SizeRange::of(request.capacity_range.as_ref())?;
@@ -145,12 +145,7 @@ impl ControllerService {
         let volume = match self.provision(asked).await {
             Ok(volume) => volume,
             // A retry must also succeed if the source has been deleted or expanded since.
-            Err(error)
-                if matches!(
-                    error.code(),
-                    Code::AlreadyExists | Code::NotFound | Code::OutOfRange
-                ) =>
-            {
+            Err(error) if REPEATED.contains(&error.code()) => {
                 self.existing(asked).await?.ok_or(error)?
             }
             Err(error) => return Err(error),
@@ -191,7 +186,7 @@ impl ControllerService {
         let has_inherited = volume.backups.restored_from.is_some() && volume.placement.local;
         let local = class.local.filter(|it| *it).or(has_inherited.then_some(false));
         let rest = VolumePatch { local, qos: class.qos, ..VolumePatch::default() };
-        self.set(volume, rest).await.map_err(|error| of_api(&error))?;
+        self.set(volume, rest).await.map_err(of_api)?;
         // The code of a refused reservation is retryable, because the volume exists by now.
         let reserve = class.reserve.filter(|it| *it && !volume.placement.reserve);
         let reserved = self.set(volume, VolumePatch { reserve, ..VolumePatch::default() }).await;
@@ -228,7 +223,7 @@ impl ControllerService {
             Some(handle) => self.restore(handle, create).await,
             None => self.create_on_any_release(&create).await,
         };
-        let Changed { volume, notice, .. } = created.map_err(|error| of_api(&error))?;
+        let Changed { volume, notice, .. } = created.map_err(of_api)?;
         if let Some(notice) = notice {
             tracing::warn!(volume = volume.name, "{notice}");
         }

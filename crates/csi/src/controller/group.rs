@@ -5,10 +5,10 @@ use crate::{
     ids::{is_snapshot_handle, snapshot_name},
     parameters::SnapshotParameters,
     proto::{self, group_controller_server::GroupController},
-    status::{is_no_snapshot, missing, of_api},
+    status::{found, missing, of_api, require},
 };
 use holdfast_api::types::{
-    CreateSnapshotGroup, SnapshotGroupStatus, SnapshotState, SnapshotStatus,
+    CreateSnapshotGroup, Reason, SnapshotGroupStatus, SnapshotState, SnapshotStatus,
 };
 use std::collections::BTreeSet;
 use tonic::{Request, Response, Status};
@@ -16,17 +16,12 @@ use tonic::{Request, Response, Status};
 impl ControllerService {
     /// Returns the group with this id or name, if it exists and is ready.
     async fn lookup_group(&self, id: &str) -> Result<Option<SnapshotGroupStatus>, Status> {
-        if id.is_empty() {
-            return Err(missing("group snapshot id"));
-        }
+        require(id, "group snapshot id")?;
         if !is_snapshot_handle(id) {
             return Ok(None);
         }
-        match self.client.snapshot_group(id).await {
-            Ok(group) => Ok(Some(group).filter(|group| group.state == SnapshotState::Ready)),
-            Err(error) if is_no_snapshot(&error) => Ok(None),
-            Err(error) => Err(of_api(&error)),
-        }
+        let group = found(self.client.snapshot_group(id).await, Reason::NoSnapshot)?;
+        Ok(group.filter(|group| group.state == SnapshotState::Ready))
     }
 
     async fn ensure_group(
@@ -41,7 +36,7 @@ impl ControllerService {
                 for volume_id in volume_ids {
                     create.volumes.push(self.find(volume_id).await?.name);
                 }
-                self.client.create_snapshot_group(&create).await.map_err(|error| of_api(&error))?
+                self.client.create_snapshot_group(&create).await.map_err(of_api)?
             }
         };
         let is_covered = |volume_id: &String| group.snapshots.iter().any(|it| is_of(it, volume_id));
@@ -101,9 +96,7 @@ impl GroupController for ControllerService {
         request: Request<proto::CreateVolumeGroupSnapshotRequest>,
     ) -> Result<Response<proto::CreateVolumeGroupSnapshotResponse>, Status> {
         let request = request.into_inner();
-        if request.name.is_empty() {
-            return Err(missing("name"));
-        }
+        require(&request.name, "name")?;
         if request.source_volume_ids.is_empty() {
             return Err(missing("source volume ids"));
         }
@@ -133,11 +126,8 @@ impl GroupController for ControllerService {
         }
         // This node's catalogue may lag and lack the group. The deletion is sent anyway, because
         // only a write goes through the metadata group.
-        if is_snapshot_handle(id)
-            && let Err(error) = self.client.delete_snapshot_group(id).await
-            && !is_no_snapshot(&error)
-        {
-            return Err(of_api(&error));
+        if is_snapshot_handle(id) {
+            found(self.client.delete_snapshot_group(id).await, Reason::NoSnapshot)?;
         }
         Ok(Response::new(proto::DeleteVolumeGroupSnapshotResponse {}))
     }

@@ -49,7 +49,7 @@ impl ControllerService {
         let snapshot = self.find_snapshot(id).await?;
         // A deleted volume keeps its labels, and is known by its id while it has snapshots.
         let name = if snapshot.volume_deleted { &snapshot.volume_id } else { &snapshot.volume };
-        let labels = self.client.volume(name).await.map_err(|error| of_api(&error))?.labels;
+        let labels = self.client.volume(name).await.map_err(of_api)?.labels;
         // Static volumes and volumes of earlier releases lack the LUKS label, so their recorded
         // PersistentVolume attributes are checked too.
         if labels.contains_key(LUKS_LABEL)
@@ -93,7 +93,7 @@ impl ControllerService {
             while let Ok(slot) = sender.reserve().await {
                 let page = match client.diff_snapshot(&target.id, query.clone()).await {
                     Ok(page) => page,
-                    Err(error) => return slot.send(Err(of_api(&error))),
+                    Err(error) => return slot.send(Err(of_api(error))),
                 };
                 // The last page is sent even if it is empty, so the caller always learns the size.
                 if !page.ranges.is_empty() || page.next_offset.is_none() {

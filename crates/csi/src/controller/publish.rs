@@ -8,7 +8,7 @@ use crate::{
     node::{ATTACHMENT, REPLAY_ATTACHMENT},
     parameters::{Encryption, make_options},
     proto,
-    status::{missing, of_api},
+    status::{of_api, require},
 };
 use holdfast_api::{
     client::ClientError,
@@ -30,18 +30,12 @@ impl AttachRequest {
     pub(super) fn of(
         request: proto::ControllerPublishVolumeRequest,
     ) -> Result<(String, Self), Status> {
-        if request.volume_id.is_empty() {
-            return Err(missing("volume id"));
-        }
-        if request.node_id.is_empty() {
-            return Err(missing("node id"));
-        }
+        require(&request.volume_id, "volume id")?;
+        require(&request.node_id, "node id")?;
         let usage = VolumeUsageMode::of(request.volume_capability.as_ref())?;
         let read_only = request.readonly || usage.read_only;
-        Ok((
-            request.volume_id,
-            Self { node: request.node_id, read_only, usage, context: request.volume_context },
-        ))
+        let (node, context) = (request.node_id, request.volume_context);
+        Ok((request.volume_id, Self { node, read_only, usage, context }))
     }
 }
 
@@ -55,7 +49,7 @@ impl ControllerService {
         let AttachRequest { node, read_only, usage, context } = asked;
         self.check_usable(std::slice::from_ref(usage), context)?;
         let (volume, nodes) = tokio::join!(self.find(volume_id), self.client.nodes());
-        let (volume, nodes) = (volume?, nodes.map_err(|error| of_api(&error))?);
+        let (volume, nodes) = (volume?, nodes.map_err(of_api)?);
         if Encryption::of(context)?.is_missing_from(&volume) {
             return Err(Status::failed_precondition(format!(
                 "volume {} is not encrypted, but its PersistentVolume has `encryption: holdfast`; \
@@ -97,7 +91,7 @@ impl ControllerService {
             true => client.share_volume(&volume.name, &to).await,
             false => client.attach_volume(&volume.name, &to).await,
         };
-        let attached = given.map_err(|error| of_api(&error))?.volume.attached;
+        let attached = given.map_err(of_api)?.volume.attached;
         match attached.as_ref().and_then(|attached| attached.users.get(node)) {
             Some(number) => Ok([(key.to_owned(), number.to_string())].into()),
             None => Err(Status::aborted("the volume was detached while it was being published")),
@@ -126,12 +120,7 @@ impl ControllerService {
             )));
         }
         for user in now.users.keys() {
-            let why = match self
-                .client
-                .unreachable_for(user)
-                .await
-                .map_err(|error| of_api(&error))?
-            {
+            let why = match self.client.unreachable_for(user).await.map_err(of_api)? {
                 Some(silence) if silence >= self.gone_after => continue,
                 Some(silence) => format!(
                     "has been unreachable for only {} s of the {} s required for failover",
@@ -175,7 +164,7 @@ impl ControllerService {
             {
                 Ok(())
             }
-            taken => taken.map(drop).map_err(|error| of_api(&error)),
+            taken => taken.map(drop).map_err(of_api),
         }
     }
 }

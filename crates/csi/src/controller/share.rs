@@ -2,8 +2,8 @@
 //! only gets access to that server.
 
 use super::ControllerService;
-use crate::{capability::FilesystemUsage, node::NFS_SERVER, status::of_api};
-use holdfast_api::types::VolumeStatus;
+use crate::{capability::FilesystemUsage, node::NFS_SERVER, status::found};
+use holdfast_api::types::{Reason, VolumeStatus};
 use holdfast_kubernetes::{ShareRecord, Shares};
 use holdfast_share::Share;
 use std::{
@@ -99,10 +99,8 @@ impl ControllerService {
         {
             sleep(POLL_INTERVAL).await;
         }
-        match self.only(Some(share.volume_id.clone())).detach_volume(&share.volume).await {
-            Err(error) if !crate::status::is_no_volume(&error) => return Err(of_api(&error)),
-            _ => {}
-        }
+        let detached = self.only(Some(share.volume_id.clone())).detach_volume(&share.volume).await;
+        found(detached, Reason::NoVolume)?;
         let stopped = shares.change(&share.volume_id, |record| record.stopping = false).await;
         stopped.map(drop).map_err(unavailable)
     }

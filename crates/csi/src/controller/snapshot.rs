@@ -13,13 +13,13 @@ use crate::{
     parameters::SnapshotParameters,
     proto,
     schedules::SNAPSHOT_PREFIX,
-    status::{is_no_snapshot, missing, of_api},
+    status::{found, of_api, require},
 };
 use holdfast_api::{
     client::ClientError,
     types::{
-        CreateSnapshot, ErrorCode, Reason, SnapshotDetail, SnapshotFilter, SnapshotState,
-        SnapshotStatus,
+        CreateSnapshot, DeletedVolume, ErrorCode, Reason, SnapshotDetail, SnapshotFilter,
+        SnapshotState, SnapshotStatus,
     },
 };
 use tonic::Status;
@@ -30,22 +30,16 @@ const API_PAGE_MAX: u32 = 1000;
 impl ControllerService {
     /// Returns the snapshot if it exists and is ready. CSI does not show one that is being created.
     pub(super) async fn lookup_snapshot(&self, id: &str) -> Result<Option<SnapshotStatus>, Status> {
-        if id.is_empty() {
-            return Err(missing("snapshot id"));
-        }
+        require(id, "snapshot id")?;
         if !is_snapshot_handle(id) {
             return Ok(None);
         }
-        match self.client.snapshot(id, SnapshotDetail::default()).await {
-            Ok(snapshot) => Ok(Some(snapshot).filter(is_ready)),
-            Err(error) if is_no_snapshot(&error) => Ok(None),
-            Err(error) => Err(of_api(&error)),
-        }
+        let snapshot = self.client.snapshot(id, SnapshotDetail::default()).await;
+        Ok(found(snapshot, Reason::NoSnapshot)?.filter(is_ready))
     }
 
     pub(super) async fn find_snapshot(&self, id: &str) -> Result<SnapshotStatus, Status> {
-        let found = self.lookup_snapshot(id).await?;
-        found.ok_or_else(|| not_found(id))
+        self.lookup_snapshot(id).await?.ok_or_else(|| not_found(id))
     }
 
     /// Returns the snapshot or the backup that has this id.
@@ -63,21 +57,16 @@ impl ControllerService {
         &self,
         request: proto::CreateSnapshotRequest,
     ) -> Result<proto::Snapshot, Status> {
-        if request.name.is_empty() {
-            return Err(missing("name"));
-        }
-        if request.source_volume_id.is_empty() {
-            return Err(missing("source volume id"));
-        }
+        require(&request.name, "name")?;
+        require(&request.source_volume_id, "source volume id")?;
         let SnapshotParameters { target, labels } = SnapshotParameters::of(&request.parameters)?;
         let create = CreateSnapshot { name: snapshot_name(&request.name), labels };
         let (this, name) = (self.clone(), create.name.clone());
         let work = async move {
             let source_volume_id = request.source_volume_id;
             let Some(target) = target else {
-                return Ok(describe::snapshot(
-                    &this.ensure_snapshot(&source_volume_id, &create).await?,
-                ));
+                let snapshot = this.ensure_snapshot(&source_volume_id, &create).await?;
+                return Ok(describe::snapshot(&snapshot));
             };
             let backup = this.ensure_backup(&source_volume_id, &target, &create.name).await?;
             // Report the requested volume as the source. The backup names the stored volume, whose
@@ -96,7 +85,7 @@ impl ControllerService {
         // only within its volume. Looking first also lets a retry succeed after the volume has been
         // deleted.
         let filter = SnapshotFilter { name: Some(create.name.clone()), ..Default::default() };
-        let namesakes = self.client.all_snapshots(filter).await.map_err(|error| of_api(&error))?;
+        let namesakes = self.client.all_snapshots(filter).await.map_err(of_api)?;
         match (namesakes.iter().find(|it| is_of(it, volume_id)), namesakes.first()) {
             (Some(existing), _) if is_ready(existing) => return Ok(existing.clone()),
             (None, Some(other)) => {
@@ -109,7 +98,7 @@ impl ControllerService {
         }
         let volume = self.find(volume_id).await?;
         let created = self.only(Some(volume.id)).create_snapshot(&volume.name, create).await;
-        created.map_err(|error| of_api(&error))
+        created.map_err(of_api)
     }
 
     pub(super) async fn remove_snapshot(&self, id: &str) -> Result<(), Status> {
@@ -126,36 +115,24 @@ impl ControllerService {
         }
         // This node's catalogue may lag and lack the snapshot. The deletion is sent anyway, because
         // only a write goes through the metadata group.
-        match self.client.delete_snapshot(id).await {
-            Err(error) if !is_no_snapshot(&error) => Err(of_api(&error)),
-            _ => Ok(()),
-        }
+        found(self.client.delete_snapshot(id).await, Reason::NoSnapshot).map(drop)
     }
 
     /// Deletes the snapshots that the schedules of a deleted volume's class have taken. They have no
     /// Kubernetes object and no longer expire, so nothing else would free their space.
     pub(super) async fn remove_scheduled(&self, name: &str, id: &str) -> Result<(), Status> {
         let filter = SnapshotFilter { volume: Some(name.to_owned()), ..Default::default() };
-        let all = match self.client.all_snapshots(filter).await {
-            // A node of an earlier release does not support snapshots.
-            Err(ClientError::Refused(body)) if body.reason == Reason::NoPath => return Ok(()),
-            all => all.map_err(|error| of_api(&error))?,
-        };
+        // A node of an earlier release does not support snapshots.
+        let all =
+            found(self.client.all_snapshots(filter).await, Reason::NoPath)?.unwrap_or_default();
         let is_of_class = |it: &&SnapshotStatus| {
             it.volume_id == id
                 && it.schedule.as_ref().is_some_and(|it| it.starts_with(SNAPSHOT_PREFIX))
         };
         let own: Vec<_> = all.iter().filter(is_of_class).filter(|it| it.volume_deleted).collect();
         // A volume in the trash keeps them until it is purged.
-        if own.is_empty()
-            || self
-                .client
-                .trash()
-                .await
-                .map_err(|error| of_api(&error))?
-                .iter()
-                .any(|it| it.id == id)
-        {
+        let is_this = |it: &DeletedVolume| it.id == id;
+        if own.is_empty() || self.client.trash().await.map_err(of_api)?.iter().any(is_this) {
             return Ok(());
         }
         for snapshot in own {
@@ -195,7 +172,7 @@ impl ControllerService {
                     ClientError::Refused(body) if body.code == ErrorCode::Invalid => {
                         Page::invalid_token(&request.starting_token)
                     }
-                    error => of_api(&error),
+                    error => of_api(error),
                 })?;
             found.extend(page.snapshots.iter().filter(|it| selected(it)).map(describe::snapshot));
             filter.after = page.next;

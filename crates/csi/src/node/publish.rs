@@ -6,9 +6,9 @@ use crate::{
     ids::VolumeHandle,
     parameters::is_luks,
     proto,
-    status::{missing, of_device},
+    status::{of_device, require},
 };
-use holdfast_device::{bind, unbind};
+use holdfast_device::bind;
 use std::path::{Path, PathBuf};
 use tonic::Status;
 
@@ -25,9 +25,7 @@ pub(super) struct PublishRequest {
 impl PublishRequest {
     /// Validates the request, and returns it with the volume's handle.
     pub(super) fn of(request: proto::NodePublishVolumeRequest) -> Result<(String, Self), Status> {
-        if request.volume_id.is_empty() {
-            return Err(missing("volume id"));
-        }
+        require(&request.volume_id, "volume id")?;
         let target = path(&request.target_path, "target path")?;
         let usage = VolumeUsageMode::of(request.volume_capability.as_ref())?;
         let staged = path(&request.staging_target_path, "staging path")?;
@@ -64,11 +62,9 @@ impl NodeService {
 
 fn bind_share(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Status> {
     if !share::is_mounted(volume, &asked.staged) {
-        let message =
-            format!("volume {} is not mounted at {}", volume.name, asked.staged.display());
-        return Err(Status::failed_precondition(message));
+        return Err(not_mounted(volume, &asked.staged));
     }
-    bind(&asked.staged, &asked.target, asked.read_only).map_err(|error| of_device(&error))
+    bind(&asked.staged, &asked.target, asked.read_only).map_err(of_device)
 }
 
 fn bind_volume(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Status> {
@@ -91,14 +87,12 @@ fn bind_volume(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Stat
     let source: &Path = match &asked.usage.files {
         None => device.top(),
         Some(_) if device.mounted.contains(staged) => staged,
-        Some(_) => {
-            let message = format!("volume {} is not mounted at {}", volume.name, staged.display());
-            return Err(Status::failed_precondition(message));
-        }
+        Some(_) => return Err(not_mounted(volume, staged)),
     };
-    bind(source, &asked.target, asked.read_only).map_err(|error| of_device(&error))
+    bind(source, &asked.target, asked.read_only).map_err(of_device)
 }
 
-pub(super) fn unpublish(target: &Path) -> Result<(), Status> {
-    unbind(target).map_err(|error| of_device(&error))
+fn not_mounted(volume: &VolumeHandle, dir: &Path) -> Status {
+    let (name, dir) = (&volume.name, dir.display());
+    Status::failed_precondition(format!("volume {name} is not mounted at {dir}"))
 }

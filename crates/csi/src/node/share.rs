@@ -1,6 +1,6 @@
 //! Mounts ReadWriteMany file systems from their NFS servers.
 
-use super::{NFS_SERVER, NodeService};
+use super::{NFS_SERVER, NodeService, still_published};
 use crate::{
     capability::VolumeUsageMode,
     ids::VolumeHandle,
@@ -53,7 +53,7 @@ pub(super) fn is_mounted(volume: &VolumeHandle, dir: &Path) -> bool {
 
 fn of_share(error: Error) -> Status {
     match error {
-        Error::Device(error) => of_device(&error),
+        Error::Device(error) => of_device(error),
         Error::Refused(cause) => Status::failed_precondition(cause),
         Error::Waiting(cause) => Status::unavailable(format!(
             "{cause}; see the state and the logs of the holdfast-shares pods"
@@ -89,7 +89,7 @@ impl NodeService {
                 Err(ClientError::Refused(it)) if it.code == ErrorCode::Forbidden => {
                     return Ok(least.max(0).cast_unsigned());
                 }
-                status => status.map_err(|error| of_api(&error))?,
+                status => status.map_err(of_api)?,
             };
             let grown = status.labels.get(SIZE_LABEL).and_then(|bytes| bytes.parse::<u64>().ok());
             if let Some(bytes) = grown.filter(|bytes| bytes.cast_signed() >= least) {
@@ -111,10 +111,7 @@ pub(super) fn unstage(volume: &VolumeHandle, dir: &Path) -> Result<(), Status> {
     let numbers = mountinfo::on(dir).map(|staged| staged.numbers);
     let mut mounts = mountinfo::all()?.into_iter();
     if let Some(other) = mounts.find(|it| Some(it.numbers) == numbers && it.dir != dir) {
-        let (name, other) = (&volume.name, other.dir.display());
-        return Err(Status::failed_precondition(format!(
-            "volume {name} is still published at {other}"
-        )));
+        return Err(still_published(&volume.name, &other.dir));
     }
     client::unmount(dir).map_err(of_share)
 }

@@ -1,13 +1,16 @@
 //! Stages a volume: creates its device, and mounts its file system.
 
-use super::{ATTACHMENT, NodeService, REPLAY_ATTACHMENT, blocking, device, path, published, share};
+use super::{
+    ATTACHMENT, NodeService, REPLAY_ATTACHMENT, blocking, device, not_at, path, published, share,
+    staged_device, still_published,
+};
 use crate::{
     capability::VolumeUsageMode,
     ids::VolumeHandle,
     journal,
     parameters::{is_luks, make_options},
     proto,
-    status::{missing, of_api, of_device},
+    status::{missing, of_api, of_device, require},
 };
 use holdfast_device::{
     DeviceSpec, Error, ListedDevice, Mount, attach, bound, detach, grow, mount, supervisor, unlock,
@@ -35,9 +38,7 @@ pub(super) struct StageRequest {
 impl StageRequest {
     /// Validates the request, and returns it with the volume's handle.
     pub(super) fn of(request: proto::NodeStageVolumeRequest) -> Result<(String, Self), Status> {
-        if request.volume_id.is_empty() {
-            return Err(missing("volume id"));
-        }
+        require(&request.volume_id, "volume id")?;
         let dir = path(&request.staging_target_path, "staging path")?;
         let mut usage = VolumeUsageMode::of(request.volume_capability.as_ref())?;
         let is_for_replay = request.publish_context.contains_key(REPLAY_ATTACHMENT);
@@ -61,10 +62,8 @@ impl StageRequest {
                 )));
             }
         };
-        Ok((
-            request.volume_id,
-            Self { dir, usage, attachment, is_for_replay, make_options, passphrase },
-        ))
+        let asked = Self { dir, usage, attachment, is_for_replay, make_options, passphrase };
+        Ok((request.volume_id, asked))
     }
 }
 
@@ -79,7 +78,7 @@ impl NodeService {
                 "the device supervisor has not started on this machine yet",
             ));
         }
-        let status = self.client.status().await.map_err(|error| of_api(&error))?;
+        let status = self.client.status().await.map_err(of_api)?;
         let found = status.volumes.iter().find(|it| it.name == volume.name && volume.is(&it.id));
         let found = found
             .ok_or_else(|| Status::not_found(format!("there is no volume {}", volume.name)))?;
@@ -94,7 +93,7 @@ impl NodeService {
             )));
         };
         let order = DeviceSpec::of(self.client.target(), &status, found, asked.attachment);
-        let order = order.map_err(|error| of_device(&error))?.with(self.devices);
+        let order = order.map_err(of_device)?.with(self.devices);
         let replays = asked.is_for_replay && !journal::is_replayed(found);
         let read_only = attached.read_only || asked.is_for_replay && !replays;
         // Refuse to replace a failed or stale device while it is still published. A restarted
@@ -108,7 +107,7 @@ impl NodeService {
             // The future that probes for an empty volume is not `Send`, so it needs its own
             // runtime.
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(bring_up(&order, asked, read_only)).map_err(|error| of_device(&error))
+            runtime.block_on(bring_up(&order, asked, read_only)).map_err(of_device)
         })
         .await?;
         if replays {
@@ -131,13 +130,8 @@ impl NodeService {
         if share::is_mounted(&volume, &at) {
             return self.await_share_growth(&volume, least).await;
         }
-        let Some(staged) = device(&volume) else {
-            return Err(Status::not_found(format!(
-                "volume {} has no device on this machine",
-                volume.name
-            )));
-        };
-        let found = self.client.volume(&volume.name).await.map_err(|error| of_api(&error))?;
+        let staged = staged_device(&volume)?;
+        let found = self.client.volume(&volume.name).await.map_err(of_api)?;
         let size_bytes = found.size_bytes;
         if size_bytes.cast_signed() < least {
             return Err(Status::unavailable(format!(
@@ -147,11 +141,7 @@ impl NodeService {
         }
         blocking(move || {
             if !staged.mounted.contains(&at) && !bound(staged.top()).contains(&at) {
-                return Err(Status::not_found(format!(
-                    "volume {} is not staged or published at {}",
-                    volume.name,
-                    at.display()
-                )));
+                return Err(not_at(&volume, &at));
             }
             if !staged.works() {
                 return Err(Status::failed_precondition(format!(
@@ -160,7 +150,7 @@ impl NodeService {
                 )));
             }
             let order = DeviceSpec { size_bytes, ..staged.record.order };
-            let grown = attach(&order).map_err(|error| of_device(&error))?.device;
+            let grown = attach(&order).map_err(of_device)?.device;
             // This uses the staging mount, because the others may be read-only.
             if let Some(dir) = grown.mounted.last() {
                 grow(&grown, dir).map_err(|error| {
@@ -197,11 +187,7 @@ async fn bring_up(order: &DeviceSpec, asked: StageRequest, read_only: bool) -> R
 
 fn check_unused(device: &ListedDevice, dir: &Path) -> Result<(), Status> {
     let Some(other) = published(device, dir).pop() else { return Ok(()) };
-    let volume = &device.record.order.source.volume;
-    Err(Status::failed_precondition(format!(
-        "volume {volume} is still published at {}",
-        other.display()
-    )))
+    Err(still_published(&device.record.order.source.volume, &other))
 }
 
 /// Removes a volume's device, and fails if the volume is still published.
@@ -212,5 +198,5 @@ pub(super) fn unstage(volume: &VolumeHandle, dir: &Path) -> Result<(), Status> {
     // The device of a share's server is not staged, and a repeated call must leave it alone.
     let Some(device) = device(volume).filter(|it| !holdfast_share::owns(it)) else { return Ok(()) };
     check_unused(&device, dir)?;
-    detach(&volume.name, false).map(drop).map_err(|error| of_device(&error))
+    detach(&volume.name, false).map(drop).map_err(of_device)
 }

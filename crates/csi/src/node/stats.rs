@@ -1,14 +1,17 @@
 //! Reports the usage and the health of a volume.
 
-use super::{device, share};
+use super::{not_at, share, staged_device};
 use crate::{
     ids::VolumeHandle,
     proto::{
-        self, VolumeHealthErrorType, VolumeUsage, volume_health::VolumeHealthEntry,
+        self,
+        VolumeHealthErrorType::{self, Degraded, Inaccessible},
+        VolumeUsage,
+        volume_health::VolumeHealthEntry,
         volume_usage::Unit,
     },
 };
-use holdfast_device::{LinkState, ListedDevice, bound, growth_failure, overdue_program};
+use holdfast_device::{LinkState, bound, growth_failure, overdue_program};
 use rustix::fs::statvfs;
 use std::{
     fs::File,
@@ -17,16 +20,10 @@ use std::{
 };
 use tonic::Status;
 
-fn find(volume: &VolumeHandle) -> Result<ListedDevice, Status> {
-    let none =
-        || Status::not_found(format!("volume {} has no device on this machine", volume.name));
-    device(volume).ok_or_else(none)
-}
-
 /// Returns the usage of the file system or device that is mounted at `at`.
 pub(super) fn usage(volume: &VolumeHandle, at: &Path) -> Result<Vec<VolumeUsage>, Status> {
     let path = at.to_owned();
-    if share::is_mounted(volume, at) || find(volume)?.mounted.contains(&path) {
+    if share::is_mounted(volume, at) || staged_device(volume)?.mounted.contains(&path) {
         let seen = statvfs(&path).map_err(|error| Status::internal(error.to_string()))?;
         let (blocks, unit) = (seen.f_blocks, seen.f_frsize);
         let of = |total: u64, free: u64, available: u64, unit: Unit| VolumeUsage {
@@ -40,21 +37,13 @@ pub(super) fn usage(volume: &VolumeHandle, at: &Path) -> Result<Vec<VolumeUsage>
             of(seen.f_files, seen.f_ffree, seen.f_favail, Unit::Inodes),
         ]);
     }
-    let staged = find(volume)?;
+    let staged = staged_device(volume)?;
     if bound(staged.top()).contains(&path) {
         let size = File::open(staged.top()).and_then(|mut file| file.seek(SeekFrom::End(0)))?;
-        let usage = VolumeUsage {
-            total: size.cast_signed(),
-            unit: Unit::Bytes as i32,
-            ..VolumeUsage::default()
-        };
-        return Ok(vec![usage]);
+        let (total, unit) = (size.cast_signed(), Unit::Bytes as i32);
+        return Ok(vec![VolumeUsage { total, unit, ..VolumeUsage::default() }]);
     }
-    Err(Status::not_found(format!(
-        "volume {} is not staged or published at {}",
-        volume.name,
-        at.display()
-    )))
+    Err(not_at(volume, at))
 }
 
 /// Reports whether the volume's device is serving I/O.
@@ -64,17 +53,16 @@ pub(super) fn health(id: String, volume: &VolumeHandle) -> Result<proto::VolumeH
     if holdfast_io::mountinfo::all()?.iter().any(is_share) {
         return Ok(proto::VolumeHealth { volume_id: id, health_statuses: Vec::new() });
     }
-    let staged = find(volume)?;
-    let undersized = growth_failure(&staged).map(|why| VolumeHealthEntry {
-        status: VolumeHealthErrorType::Degraded as i32,
-        reason: "expansion-failed".to_owned(),
-        message: format!("the file system could not be expanded: {why}"),
-    });
-    let overdue = overdue_program(&staged).map(|message| VolumeHealthEntry {
-        status: VolumeHealthErrorType::Degraded as i32,
-        reason: "program-overdue".to_owned(),
+    let staged = staged_device(volume)?;
+    let entry = |status: VolumeHealthErrorType, reason: &str, message| VolumeHealthEntry {
+        status: status as i32,
+        reason: reason.to_owned(),
         message,
+    };
+    let undersized = growth_failure(&staged).map(|why| {
+        entry(Degraded, "expansion-failed", format!("the file system could not be expanded: {why}"))
     });
+    let overdue = overdue_program(&staged).map(|why| entry(Degraded, "program-overdue", why));
     let problem = match staged.record.link {
         _ if !staged.helper_lives => {
             Some(("no-process", "the device's helper process has exited".to_owned()))
@@ -83,13 +71,7 @@ pub(super) fn health(id: String, volume: &VolumeHandle) -> Result<proto::VolumeH
         LinkState::Waiting { why, .. } => Some(("waiting", format!("I/O is blocked: {why}"))),
         LinkState::Over { why } => Some(("over", format!("I/O is failing: {why}"))),
     };
-    let entry = problem.map(|(reason, message)| VolumeHealthEntry {
-        status: VolumeHealthErrorType::Inaccessible as i32,
-        reason: reason.to_owned(),
-        message,
-    });
-    Ok(proto::VolumeHealth {
-        volume_id: id,
-        health_statuses: entry.into_iter().chain(undersized).chain(overdue).collect(),
-    })
+    let problem = problem.map(|(reason, message)| entry(Inaccessible, reason, message));
+    let health_statuses = [problem, undersized, overdue].into_iter().flatten().collect();
+    Ok(proto::VolumeHealth { volume_id: id, health_statuses })
 }
