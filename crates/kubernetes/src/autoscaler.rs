@@ -3,7 +3,7 @@
 //! The autoscaler treats guards as DaemonSet pods, so they do not block a scale-down. It deletes
 //! several idle nodes at once, which could destroy all replicas of a volume.
 
-use crate::{Error, persist};
+use crate::{Error, repeat};
 use holdfast_api::types::NodeRole;
 use k8s_openapi::api::core::v1::Node;
 use kube::{
@@ -20,10 +20,7 @@ const SCALE_DOWN_DISABLED: &str = "cluster-autoscaler.kubernetes.io/scale-down-d
 const HOLDS_DATA: &str = "csi.holdfast.internal/holds-data";
 
 pub(crate) async fn run(kube: &Client, client: &holdfast_api::client::Client) -> Infallible {
-    loop {
-        persist(POLL_INTERVAL, async || reconcile(kube, client).await).await;
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    repeat(POLL_INTERVAL, async || reconcile(kube, client).await).await
 }
 
 async fn reconcile(kube: &Client, client: &holdfast_api::client::Client) -> Result<(), Error> {
@@ -36,11 +33,8 @@ async fn reconcile(kube: &Client, client: &holdfast_api::client::Client) -> Resu
     for node in nodes.list_metadata(&ListParams::default()).await? {
         let name = node.name_any();
         let mut members = status.nodes.iter().filter(|it| it.name == name);
-        let mut replicas = status
-            .volumes
-            .iter()
-            .chain(&status.internal_volumes)
-            .flat_map(|volume| &volume.replicas);
+        let volumes = status.volumes.iter().chain(&status.internal_volumes);
+        let mut replicas = volumes.flat_map(|volume| &volume.replicas);
         let is_needed = members.any(|it| matches!(it.role, NodeRole::Leader | NodeRole::Voter))
             || replicas.any(|replica| replica.node == name);
         if let Some(annotations) = change(node.annotations(), is_needed) {

@@ -65,6 +65,7 @@ impl Check {
                 voter.name
             ));
         }
+        let storage = status.nodes.iter().filter(|it| !it.compute).count();
         let blocks = |volume: &&VolumeStatus| match self {
             Self::Level => {
                 volume.replicas.iter().any(|copy| copy.node == status.name && !copy.holds_all())
@@ -72,15 +73,7 @@ impl Check {
             Self::Others => {
                 volume.replicas.iter().any(|copy| copy.node != status.name && !copy.holds_all())
             }
-            Self::Healthy => {
-                volume.replicas_in_sync()
-                    < status
-                        .nodes
-                        .iter()
-                        .filter(|it| !it.compute)
-                        .count()
-                        .min(volume.replicas_wanted.into())
-            }
+            Self::Healthy => volume.replicas_in_sync() < storage.min(volume.replicas_wanted.into()),
             Self::Empty => true,
         };
         let active = status.volumes.iter().filter(|volume| volume.phase == VolumePhase::Active);

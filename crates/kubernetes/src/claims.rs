@@ -7,13 +7,14 @@
 use crate::{
     DRIVER, Error, persist,
     record::{self, Record},
+    scheduling::{claim_name, is_finished, volumes},
     spread_groups::{self, Groups},
     succession,
     watch_cache::WatchCache,
 };
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{ChangeLabels, ErrorCode, Expect, VolumeStatus},
+    types::{ChangeLabels, ErrorBody, ErrorCode, Expect, VolumeStatus},
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::{Api, ResourceExt as _, api::ListParams};
@@ -134,10 +135,8 @@ async fn reconcile(
         for (claim, volume) in claims.iter().filter(|(claim, _)| claim.namespace == namespace) {
             let pods = users.get(claim.name).map(join);
             let object = objects.get(&volume.name_any()).filter(|it| it.name_any() == claim.name);
-            wishes.extend(
-                object
-                    .map(|it| (claim.handle, spread_groups::wish(it, &templates, pods.is_some()))),
-            );
+            let wish = object.map(|it| spread_groups::wish(it, &templates, pods.is_some()));
+            wishes.extend(wish.map(|wish| (claim.handle, wish)));
             let record = object.and_then(|it| Record::of(volume, it)?.to_label());
             let labels = [Some(namespace.into()), Some(claim.name.into()), pods, record, None];
             wanted.insert(claim.handle, labels);
@@ -168,8 +167,6 @@ async fn reconcile(
 }
 
 async fn label(client: &Client, handle: &str, labels: Labels) -> Result<(), ClientError> {
-    let (name, id) = handle.split_once('.').map_or((handle, None), |(name, id)| (name, Some(id)));
-    let expect = Expect { if_id: id.map(str::to_owned), ..Expect::default() };
     let is_bound = labels[1].is_some();
     let mut change =
         ChangeLabels { labels: KEYS.map(str::to_owned).into_iter().zip(labels).collect() };
@@ -177,19 +174,28 @@ async fn label(client: &Client, handle: &str, labels: Labels) -> Result<(), Clie
     change.labels.retain(|key, value| key != record::LABEL || value.is_some());
     // A volume stays replaced until it is bound again, even if its successor's claim is deleted.
     change.labels.retain(|key, value| key != succession::LABEL || value.is_some() || is_bound);
-    match client.expecting(expect).label_volume(name, &change).await {
-        // The volume is gone or has too many labels, or the cluster is below feature level 5. The
-        // other volumes must not wait, and this one is tried again after the next list.
-        Err(ClientError::Refused(refusal))
-            if matches!(
-                refusal.code,
-                ErrorCode::NotFound | ErrorCode::Conflict | ErrorCode::Invalid
-            ) =>
-        {
-            tracing::debug!(volume = name, %refusal, "cannot label the volume");
-            Ok(())
-        }
-        result => result,
+    let (name, client) = addressed(client, handle);
+    if let Some(refusal) = lasting_refusal(client.label_volume(name, &change).await)? {
+        tracing::debug!(volume = name, %refusal, "cannot label the volume");
+    }
+    Ok(())
+}
+
+/// Returns the name in a CSI handle, and a client whose changes require the handle's id, if any.
+pub(crate) fn addressed<'a>(client: &Client, handle: &'a str) -> (&'a str, Client) {
+    let (name, id) = handle.split_once('.').map_or((handle, None), |(name, id)| (name, Some(id)));
+    (name, client.expecting(Expect { if_id: id.map(str::to_owned), ..Expect::default() }))
+}
+
+/// Returns a refusal for which the other volumes must not wait: the volume is gone or has too many
+/// labels, or the cluster's feature level is too low. It is tried again after the next list.
+pub(crate) fn lasting_refusal<T>(
+    answer: Result<T, ClientError>,
+) -> Result<Option<ErrorBody>, ClientError> {
+    const LASTING: [ErrorCode; 3] = [ErrorCode::NotFound, ErrorCode::Conflict, ErrorCode::Invalid];
+    match answer {
+        Err(ClientError::Refused(refusal)) if LASTING.contains(&refusal.code) => Ok(Some(refusal)),
+        answer => answer.map(|_| None),
     }
 }
 
@@ -214,17 +220,8 @@ fn bound_claim(volume: &PersistentVolume) -> Option<Claim<'_>> {
 /// The pods of one namespace that have not terminated, by the names of their claims.
 fn pods_by_claim(pods: &[Pod]) -> BTreeMap<String, BTreeSet<String>> {
     let mut users = BTreeMap::<_, BTreeSet<_>>::new();
-    for pod in pods {
-        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-        if matches!(phase, Some("Succeeded" | "Failed")) {
-            continue;
-        }
-        for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-            let claim = match &volume.persistent_volume_claim {
-                Some(claim) => claim.claim_name.clone(),
-                None if volume.ephemeral.is_some() => format!("{}-{}", pod.name_any(), volume.name),
-                None => continue,
-            };
+    for pod in pods.iter().filter(|pod| !is_finished(pod)) {
+        for claim in volumes(pod).filter_map(|volume| claim_name(pod, volume)) {
             users.entry(claim).or_default().insert(pod.name_any());
         }
     }

@@ -147,6 +147,17 @@ pub async fn control(
     }
 }
 
+/// Runs `round` for ever, and pauses for `interval` after each attempt.
+async fn repeat(
+    interval: Duration,
+    mut round: impl AsyncFnMut() -> Result<(), Error>,
+) -> Infallible {
+    loop {
+        persist(interval, &mut round).await;
+        sleep(interval).await;
+    }
+}
+
 /// Retries `round` until it succeeds. Consecutive failures with the same cause are logged once.
 async fn persist<T>(pause: Duration, mut round: impl AsyncFnMut() -> Result<T, Error>) -> T {
     let mut last = String::new();

@@ -4,7 +4,7 @@
 //! The kubelet puts a pod's UID into the path of each of its mounts. A pod is deleted only if the
 //! kernel shows the failed device under such a path, so its replacement is never affected.
 
-use crate::{Error, persist};
+use crate::{Error, persist, scheduling::is_finished};
 use k8s_openapi::api::core::v1::{Event, EventSource, Pod};
 use kube::{
     Api, Client, Resource as _, ResourceExt as _,
@@ -95,9 +95,8 @@ async fn local_pods(kube: &Client, logs: &Path, mounts: &[&LostMount]) -> Result
 }
 
 fn is_affected(pod: &Pod, mount: &LostMount) -> bool {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     pod.metadata.deletion_timestamp.is_none()
-        && !matches!(phase, Some("Succeeded" | "Failed"))
+        && !is_finished(pod)
         && pod.uid().is_some_and(|uid| mount.path.iter().any(|part| part == uid.as_str()))
 }
 

@@ -16,10 +16,14 @@ mod scheduling_state;
 
 pub use guards::Guards;
 
-use crate::events::{Events, Reason};
-use crate::needs::Needs;
-use crate::scheduling::{has_condition, is_cordoned, node_of, running_on};
-use crate::{Error, autoscaler, claims, failover, persist};
+use crate::{
+    Error, autoscaler, claims,
+    events::{Events, Reason},
+    failover,
+    needs::Needs,
+    repeat,
+    scheduling::{has_condition, is_cordoned, node_of, running_on},
+};
 use drain::Obstacle;
 use guards::Coverage;
 use holdfast_api::{
@@ -29,6 +33,7 @@ use holdfast_api::{
         VolumePhase, VolumeState, VolumeStatus,
     },
 };
+use holdfast_meta::REINSTALLED_TAG;
 use holdfast_types::advice;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
 use kube::{
@@ -44,7 +49,7 @@ use std::{
     convert::Infallible,
     time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// The drain budget trails the health of volumes by up to this long.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -153,12 +158,7 @@ impl Machines {
             started: Instant::now(),
             has_closed: false,
         };
-        let follow = async {
-            loop {
-                persist(POLL_INTERVAL, async || controller.reconcile().await).await;
-                sleep(POLL_INTERVAL).await;
-            }
-        };
+        let follow = repeat(POLL_INTERVAL, async || controller.reconcile().await);
         tokio::select! {
             never = follow => never,
             never = autoscaler::run(kube, &self.client), if self.guards.is_some() => never,
@@ -324,14 +324,9 @@ impl Controller<'_> {
     ) -> Result<(), Error> {
         let client = &self.config.client;
         for change in scheduling_state::changes(node, situation) {
-            let (tag, none) = (vec![TAG.to_owned()], Vec::new());
             match change {
-                Change::Tag => {
-                    client.tag_node(&node.id, &ChangeTags { add: tag, remove: none }).await?;
-                }
-                Change::Untag => {
-                    client.tag_node(&node.id, &ChangeTags { add: none, remove: tag }).await?;
-                }
+                Change::Tag => set_tag(client, &node.id, TAG, true).await?,
+                Change::Untag => set_tag(client, &node.id, TAG, false).await?,
                 Change::Set(duty) => {
                     client.set_scheduling_state(&node.id, &SetDuty { duty }).await?;
                     tracing::info!(node = node.name, ?situation, state = ?duty, "changed the scheduling state");
@@ -343,11 +338,10 @@ impl Controller<'_> {
 
     async fn set_reinstalled(&mut self, name: &str, id: &str, is_set: bool) -> Result<(), Error> {
         let client = &self.config.client;
-        let (tag, none) = (vec![holdfast_meta::REINSTALLED_TAG.to_owned()], Vec::new());
         if !is_set {
-            client.tag_node(id, &ChangeTags { add: none, remove: tag }).await?;
+            set_tag(client, id, REINSTALLED_TAG, false).await?;
         } else if client.unreachable_for(name).await? >= self.config.forget_after {
-            client.tag_node(id, &ChangeTags { add: tag, remove: none }).await?;
+            set_tag(client, id, REINSTALLED_TAG, true).await?;
             let message = format!(
                 "the machine has lost the data directory of node {id}, and joins as a new node that \
                  takes over its devices with their replicas"
@@ -396,6 +390,12 @@ impl Controller<'_> {
         self.events.on_node(name, reason, &message).await;
         Ok(reason == Reason::StorageNodeRemoved)
     }
+}
+
+async fn set_tag(client: &Client, node: &str, tag: &str, is_set: bool) -> Result<(), ClientError> {
+    let tag = vec![tag.to_owned()];
+    let (add, remove) = if is_set { (tag, Vec::new()) } else { (Vec::new(), tag) };
+    client.tag_node(node, &ChangeTags { add, remove }).await.map(drop)
 }
 
 /// Returns the result of `change`, unless the ConfigMap was written meanwhile.

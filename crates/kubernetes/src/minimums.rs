@@ -2,7 +2,7 @@
 //!
 //! The CSI driver records the storage class's value in the PersistentVolume's attributes.
 
-use crate::{Error, persist};
+use crate::{Error, repeat};
 use holdfast_api::{
     client::Client,
     types::{SetReplicas, VolumeStatus},
@@ -23,10 +23,8 @@ pub(crate) const PENDING: &str = "pendingMinReplicas";
 pub(crate) const RESTORED: &str = "csi.holdfast.internal/min-replicas-restored";
 
 pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        persist(POLL_INTERVAL, async || reconcile(kube, client).await).await;
-    }
+    tokio::time::sleep(POLL_INTERVAL).await;
+    repeat(POLL_INTERVAL, async || reconcile(kube, client).await).await
 }
 
 async fn reconcile(kube: &kube::Client, client: &Client) -> Result<(), Error> {

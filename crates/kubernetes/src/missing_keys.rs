@@ -6,7 +6,7 @@
 use crate::{
     Error, claims,
     events::{Events, Reason, claim_of},
-    persist,
+    repeat,
 };
 use holdfast_api::client::Client;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -18,10 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
     let mut events = Events::new(kube);
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        persist(POLL_INTERVAL, async || report(kube, client, &mut events).await).await;
-    }
+    tokio::time::sleep(POLL_INTERVAL).await;
+    repeat(POLL_INTERVAL, async || report(kube, client, &mut events).await).await
 }
 
 async fn report(kube: &kube::Client, client: &Client, events: &mut Events) -> Result<(), Error> {

@@ -13,6 +13,7 @@ use crate::{
     scheduling::{has_condition, node_of, running_on},
     seeds,
 };
+use holdfast_io::crashsafe::atomic_write;
 use ipnet::IpNet;
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
@@ -151,7 +152,7 @@ async fn settings(asked: &Prepare, kube: &Client) -> Result<Option<Settings>, Er
     let disks = disks?;
     // A new node also replaces its predecessor's record.
     if (!is_member || !pool.name.is_empty()) && previous.as_ref() != Some(&pool.name) {
-        holdfast_io::crashsafe::atomic_write(&pool_file, pool.name.as_bytes())
+        atomic_write(&pool_file, pool.name.as_bytes())
             .map_err(|error| failed(&pool_file, error))?;
     }
     let seeds = seeds.into_iter().map(|seed| if seed.ip() == asked.ip { peer } else { seed });
@@ -369,10 +370,7 @@ impl Prepare {
 /// Reads this node's lot, creating it if necessary. The lot is durable before it is published.
 fn lot(file: &Path, name: &str) -> io::Result<String> {
     if !fs::exists(file)? {
-        holdfast_io::crashsafe::atomic_write(
-            file,
-            format!("{name} {}", uuid::Uuid::new_v4()).as_bytes(),
-        )?;
+        atomic_write(file, format!("{name} {}", uuid::Uuid::new_v4()).as_bytes())?;
     }
     fs::read_to_string(file)
 }

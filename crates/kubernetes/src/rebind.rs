@@ -181,9 +181,7 @@ impl Rebind {
             if matches!(&outcome, Ok(Rebound::Bind { detached, .. }) if !detached.is_empty()) {
                 outcome = self.detach(client, &volume).await.and(outcome);
             }
-            let claim =
-                record.as_ref().map(|it| format!(" of claim {}/{}", it.namespace, it.claim));
-            all.push((format!("volume {}{}", volume.name, claim.unwrap_or_default()), outcome));
+            all.push((subject(&volume, record.as_ref()), outcome));
         }
         Ok(all)
     }
@@ -313,6 +311,12 @@ fn plan(
         false => Err(RebindError::Ambiguous(rivals.join(", "))),
         true => Ok(Rebound::Bind { objects, detached: users(volume) }),
     }
+}
+
+/// Names a volume and its recorded claim in a report.
+fn subject(volume: &VolumeStatus, record: Option<&Record>) -> String {
+    let claim = record.map(|it| format!(" of claim {}/{}", it.namespace, it.claim));
+    format!("volume {}{}", volume.name, claim.unwrap_or_default())
 }
 
 fn is_in(trash: &[DeletedVolume], volume: &VolumeStatus) -> bool {

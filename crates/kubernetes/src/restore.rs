@@ -117,11 +117,8 @@ impl Restore {
                 && volume.as_ref().is_some_and(|it| !it.placement.reserve);
             let thinned =
                 is_thinned.then(|| format!("the space of {subject} could not be reserved again"));
-            let warning = warning
-                .into_iter()
-                .chain(thinned)
-                .chain(missing)
-                .reduce(|a, b| format!("{a}; {b}"));
+            let warnings = [warning, thinned, missing].into_iter().flatten();
+            let warning = warnings.reduce(|a, b| format!("{a}; {b}"));
             all.push(RestoredClaim { subject, outcome, warning, objects: objects.collect() });
         }
         Ok(all)
@@ -137,28 +134,22 @@ impl Restore {
                 && (fits(&self.volume, &it.id) || fits(&self.volume, &it.settings.name))
         };
         for stored in stored.into_iter().filter(is_selected) {
-            let (name, outcome) =
-                match (Record::from_labels(&stored.settings.labels), &stored.error) {
-                    (_, Some(error)) => (&stored.id, Outcome::Failed(error.clone())),
-                    (Some(record), _) => {
-                        if fits(&self.namespace, &record.namespace)
-                            && fits(&self.claim, &record.claim)
-                        {
-                            let claim =
-                                claims.entry((record.namespace.clone(), record.claim.clone()));
-                            claim.or_default().push(Candidate::new(stored, record, self.at_ms));
-                        }
-                        continue;
+            let record = Record::from_labels(&stored.settings.labels);
+            let (name, outcome) = match (record, &stored.error) {
+                (_, Some(error)) => (&stored.id, Outcome::Failed(error.clone())),
+                (Some(record), _) => {
+                    if fits(&self.namespace, &record.namespace) && fits(&self.claim, &record.claim)
+                    {
+                        let claim = claims.entry((record.namespace.clone(), record.claim.clone()));
+                        claim.or_default().push(Candidate::new(stored, record, self.at_ms));
                     }
-                    (None, _) if self.namespace.is_some() || self.claim.is_some() => continue,
-                    (None, _) => (&stored.settings.name, Outcome::NoClaim),
-                };
-            others.push(RestoredClaim {
-                subject: format!("volume {name}"),
-                outcome,
-                warning: None,
-                objects: Vec::new(),
-            });
+                    continue;
+                }
+                (None, _) if self.namespace.is_some() || self.claim.is_some() => continue,
+                (None, _) => (&stored.settings.name, Outcome::NoClaim),
+            };
+            let subject = format!("volume {name}");
+            others.push(RestoredClaim { subject, outcome, warning: None, objects: Vec::new() });
         }
         (claims.into_values().collect(), others)
     }

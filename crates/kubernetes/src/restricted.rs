@@ -4,7 +4,7 @@
 //! only under the name of the pod's machine. The controller grants the token for that name, and
 //! deletes the entry. No secret leaves the machine.
 
-use crate::{Error, persist};
+use crate::{Error, machines::applied, persist, repeat, tokens};
 use holdfast_api::{
     client::{Client, ClientError},
     types::{CreateToken, ErrorCode, GrantStatus, Role},
@@ -68,12 +68,7 @@ pub async fn request_token(machine: &str, file: &Path, has_joined: bool) -> Resu
 
 pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
     let maps = Api::<ConfigMap>::default_namespaced(kube.clone());
-    let granting = async {
-        loop {
-            persist(POLL_INTERVAL, async || grant(&maps, client).await).await;
-            sleep(POLL_INTERVAL).await;
-        }
-    };
+    let granting = repeat(POLL_INTERVAL, async || grant(&maps, client).await);
     let upkeep = async {
         loop {
             persist(POLL_INTERVAL, async || keep_up(kube, &maps, client).await).await;
@@ -111,11 +106,8 @@ async fn grant(maps: &Api<ConfigMap>, client: &Client) -> Result<(), Error> {
         }
         let mut map = maps.get(CONFIG_MAP).await?;
         if map.data.get_or_insert_default().remove(machine) == Some(hash) {
-            match maps.replace(CONFIG_MAP, &PostParams::default(), &map).await {
-                // The next pass repeats this request.
-                Err(kube::Error::Api(conflict)) if conflict.code == 409 => {}
-                replaced => drop(replaced?),
-            }
+            // After a conflict, the next pass repeats this request.
+            applied(maps.replace(CONFIG_MAP, &PostParams::default(), &map).await)?;
         }
     }
     Ok(())
@@ -146,10 +138,7 @@ async fn revoke(
 ) -> Result<(), Error> {
     for token in tokens {
         if token.name.starts_with(TOKEN_PREFIX) && token.node.as_deref().is_some_and(&matches) {
-            match client.revoke_token(&token.name).await {
-                Err(ClientError::Refused(gone)) if gone.code == ErrorCode::NotFound => {}
-                revoked => revoked?,
-            }
+            tokens::revoke(client, &token.name).await?;
         }
     }
     Ok(())

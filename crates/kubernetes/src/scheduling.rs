@@ -3,11 +3,11 @@
 use k8s_openapi::{
     api::{
         apps::v1::Deployment,
-        core::v1::{Node, Pod, Taint, Toleration},
+        core::v1::{Node, Pod, Taint, Toleration, Volume},
     },
     apimachinery::pkg::apis::meta::v1::LabelSelector,
 };
-use kube::{Api, Client, Result, api::ListParams};
+use kube::{Api, Client, ResourceExt as _, Result, api::ListParams};
 
 /// The taints with which autoscalers start a drain, in place of a cordon.
 const DRAIN_TAINTS: [&str; 2] = ["karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler"];
@@ -40,6 +40,16 @@ pub(crate) fn node_of(pod: &Pod) -> Option<&str> {
 pub(crate) fn is_finished(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+pub(crate) fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten())
+}
+
+/// The claim that a volume names, or that Kubernetes creates for an ephemeral volume.
+pub(crate) fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
+    let named = volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone());
+    named.or(volume.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name_any(), volume.name)))
 }
 
 /// Whether a pod condition, such as `Ready`, is true.

@@ -4,7 +4,7 @@
 //! pod. If that node failed later, no controller would be left to fail its pods over.
 
 use crate::{
-    Error, persist,
+    Error, repeat,
     scheduling::{admits, has_condition, pods_of, running_on},
 };
 use k8s_openapi::api::{
@@ -31,10 +31,8 @@ pub struct Spread {
 
 impl Spread {
     pub(crate) async fn run(self, kube: &Client) -> Infallible {
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            persist(POLL_INTERVAL, async || self.reconcile(kube).await).await;
-        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        repeat(POLL_INTERVAL, async || self.reconcile(kube).await).await
     }
 
     async fn reconcile(&self, kube: &Client) -> Result<(), Error> {

@@ -1,8 +1,12 @@
 //! Derives the spread groups of volumes from their claims (ADR 0111).
 
+use crate::{
+    claims::{addressed, lasting_refusal},
+    scheduling::volumes,
+};
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{ErrorCode, Expect, SetPlacement, VolumeStatus},
+    types::{SetPlacement, VolumeStatus},
 };
 use holdfast_meta::Tag;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -33,7 +37,7 @@ pub(crate) fn templates(pods: &[Pod]) -> BTreeMap<String, String> {
         let Some(set) = pod.owner_references().iter().find(|it| it.kind == "StatefulSet") else {
             continue;
         };
-        for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+        for volume in volumes(pod) {
             let name = format!("{}-{}", volume.name, pod.name_any());
             if volume.persistent_volume_claim.as_ref().is_some_and(|it| it.claim_name == name) {
                 found.insert(name, format!("{}-{}", volume.name, set.name));
@@ -83,9 +87,8 @@ pub(crate) struct Groups(BTreeMap<String, Option<String>>);
 
 impl Groups {
     pub(crate) fn of(volumes: &[VolumeStatus]) -> Self {
-        Self(
-            volumes.iter().map(|it| (it.name.clone(), it.placement.spread_group.clone())).collect(),
-        )
+        let groups = volumes.iter().map(|it| (it.name.clone(), it.placement.spread_group.clone()));
+        Self(groups.collect())
     }
 
     /// Gives the volume with this CSI handle the group that its claim asks for.
@@ -95,7 +98,7 @@ impl Groups {
         handle: &str,
         wish: Wish,
     ) -> Result<(), ClientError> {
-        let (name, id) = handle.split_once('.').map_or((handle, None), |it| (it.0, Some(it.1)));
+        let (name, client) = addressed(client, handle);
         let held = self.0.entry(name.to_owned()).or_default();
         let wanted = match wish {
             Wish::Annotated(group) => group,
@@ -107,19 +110,8 @@ impl Groups {
         }
         let spread_group = Some(wanted.as_deref().unwrap_or("none").to_owned());
         let set = SetPlacement { spread_group, ..SetPlacement::default() };
-        let expect = Expect { if_id: id.map(str::to_owned), ..Expect::default() };
-        match client.expecting(expect).set_placement(name, &set).await {
-            Ok(_) => {}
-            // The volume is gone, or the cluster is being upgraded. It is tried again after the next list.
-            Err(ClientError::Refused(refusal))
-                if matches!(
-                    refusal.code,
-                    ErrorCode::NotFound | ErrorCode::Conflict | ErrorCode::Invalid
-                ) =>
-            {
-                tracing::debug!(volume = name, %refusal, "cannot set the spread group");
-            }
-            Err(error) => return Err(error),
+        if let Some(refusal) = lasting_refusal(client.set_placement(name, &set).await)? {
+            tracing::debug!(volume = name, %refusal, "cannot set the spread group");
         }
         *held = wanted;
         Ok(())

@@ -118,13 +118,18 @@ impl TokenStore {
             let is_old =
                 |name: &str| old.is_some_and(|it| it.name == name) || is_managed(name, key);
             for grant in grants.iter().filter(|it| is_old(&it.name)) {
-                match client.revoke(GrantKind::Token, &grant.name).await {
-                    Err(ClientError::Refused(gone)) if gone.code == ErrorCode::NotFound => {}
-                    revoked => revoked?,
-                }
+                revoke(client, &grant.name).await?;
             }
         }
         Ok(())
+    }
+}
+
+/// Revokes a token, unless another node has just done so.
+pub(crate) async fn revoke(client: &Client, name: &str) -> Result<(), ClientError> {
+    match client.revoke_token(name).await {
+        Err(ClientError::Refused(gone)) if gone.code == ErrorCode::NotFound => Ok(()),
+        revoked => revoked,
     }
 }
 

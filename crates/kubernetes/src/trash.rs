@@ -45,9 +45,8 @@ impl TrashDefault {
             return Ok(());
         }
         if let Some(keep_s) = change(self.declared_s, client.defaults().await?.trash_s, is_new) {
-            client
-                .set_defaults(&SetDefaults { trash_s: Some(keep_s), ..SetDefaults::default() })
-                .await?;
+            let set = SetDefaults { trash_s: Some(keep_s), ..SetDefaults::default() };
+            client.set_defaults(&set).await?;
             tracing::info!(keep_s, "set the time for which deleted volumes stay in the trash");
         }
         Ok(())

@@ -40,10 +40,8 @@ impl<C: Cluster> Migration<C> {
         if self.state.size.is_empty() {
             self.state.size = capacity(&claim).ok_or(Refusal::Unbound)?.to_owned();
         }
-        let (spec, class) = (
-            self.get::<Volume>(&self.state.old)?.spec.unwrap_or_default(),
-            self.state.class.clone(),
-        );
+        let spec = self.get::<Volume>(&self.state.old)?.spec.unwrap_or_default();
+        let class = self.state.class.clone();
         if spec.csi.is_some_and(|it| it.driver == DRIVER)
             && spec.storage_class_name.as_ref() == Some(&class)
         {
@@ -98,20 +96,14 @@ impl<C: Cluster> Migration<C> {
         require(is_bound(claim) && !claim.is_deleted(), Refusal::Unbound)?;
         let is_for_one_node = |it: &String| it == "ReadWriteOnce" || it == "ReadWriteOncePod";
         require(access_modes(claim).iter().all(is_for_one_node), Refusal::Shared)?;
-        require(
-            metadata.owner_references.iter().flatten().all(|it| it.kind != "Pod"),
-            Refusal::Ephemeral,
-        )?;
+        let is_ephemeral = metadata.owner_references.iter().flatten().any(|it| it.kind == "Pod");
+        require(!is_ephemeral, Refusal::Ephemeral)?;
         for finalizer in metadata.finalizers.iter().flatten() {
-            require(
-                finalizer == "kubernetes.io/pvc-protection",
-                Refusal::Finalizer(finalizer.clone()),
-            )?;
+            let is_harmless = finalizer == "kubernetes.io/pvc-protection";
+            require(is_harmless, Refusal::Finalizer(finalizer.clone()))?;
         }
-        require(
-            bytes(size)? >= request(claim).map_or(Ok(0), bytes)?,
-            Refusal::TooSmall(size.clone()),
-        )
+        let fits = bytes(size)? >= request(claim).map_or(Ok(0), bytes)?;
+        require(fits, Refusal::TooSmall(size.clone()))
     }
 
     /// Reads a node, on which the claim's pods must be able to use the new volume.
@@ -149,11 +141,9 @@ impl<C: Cluster> Migration<C> {
             let mounts_it = |it: &&Container| {
                 it.volume_mounts.iter().flatten().any(|it| it.name == volume.name)
             };
-            let own = spec
-                .containers
-                .iter()
-                .filter(mounts_it)
-                .find_map(|it| it.security_context.as_ref()?.se_linux_options.clone());
+            let mut mounting = spec.containers.iter().filter(mounts_it);
+            let own =
+                mounting.find_map(|it| it.security_context.as_ref()?.se_linux_options.clone());
             let shared = spec.security_context.clone().unwrap_or_default();
             users.se_linux = own.or(shared.se_linux_options).or(users.se_linux);
             users.se_linux_change_policy = shared.se_linux_change_policy;

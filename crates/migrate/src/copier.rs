@@ -75,12 +75,8 @@ impl<C: Cluster> Migration<C> {
             if waited >= next_report {
                 next_report += REPORT_INTERVAL;
                 let events = self.api()?.list::<Event>(&warnings).unwrap_or_default();
-                events
-                    .into_iter()
-                    .rev()
-                    .take(2)
-                    .filter_map(|it| it.message)
-                    .for_each(|it| self.cluster.say(&it));
+                let latest = events.into_iter().rev().take(2);
+                latest.filter_map(|it| it.message).for_each(|it| self.cluster.say(&it));
             }
             Ok(self.copier(source)? != Copier::Starting)
         })

@@ -142,12 +142,8 @@ impl<C: Cluster> Migration<C> {
             template.containers.into_iter().find(|it| it.name == "node").and_then(|it| it.image);
         // A pod that names pull secrets no longer inherits those of its service account.
         let account = self.get::<ServiceAccount>("default").unwrap_or_default();
-        let mut secrets: Vec<_> = template
-            .image_pull_secrets
-            .into_iter()
-            .chain(account.image_pull_secrets)
-            .flatten()
-            .collect();
+        let secrets = [template.image_pull_secrets, account.image_pull_secrets];
+        let mut secrets: Vec<_> = secrets.into_iter().flatten().flatten().collect();
         secrets.sort_by(|a, b| a.name.cmp(&b.name));
         secrets.dedup();
         let (affinity, tolerations) =
@@ -198,10 +194,8 @@ impl<C: Cluster> Migration<C> {
             ..Default::default()
         };
         let mut metadata = self.metadata();
-        metadata
-            .labels
-            .get_or_insert_default()
-            .insert("sidecar.istio.io/inject".into(), "false".into());
+        let labels = metadata.labels.get_or_insert_default();
+        labels.insert("sidecar.istio.io/inject".into(), "false".into());
         metadata.annotations = Some([("linkerd.io/inject".into(), "disabled".into())].into());
         Ok(Pod { metadata, spec: Some(spec), status: None })
     }

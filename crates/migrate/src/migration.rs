@@ -108,12 +108,9 @@ impl<C: Cluster> Migration<C> {
     pub(crate) fn save(&mut self, phase: Phase) -> Result<()> {
         let stored: ConfigMap = self.get(&self.name)?;
         require(State::read(&stored)?.runner == self.state.runner, Error::TakenOver)?;
-        let (version, next) =
-            (stored.metadata.resource_version, State { phase, ..self.state.clone() });
-        self.patch::<ConfigMap>(
-            &self.name,
-            &json!({"metadata": {"resourceVersion": version}, "data": next}),
-        )?;
+        let next = State { phase, ..self.state.clone() };
+        let metadata = json!({"resourceVersion": stored.metadata.resource_version});
+        self.patch::<ConfigMap>(&self.name, &json!({"metadata": metadata, "data": next}))?;
         self.state = next;
         Ok(())
     }

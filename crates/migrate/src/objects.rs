@@ -78,11 +78,8 @@ pub(crate) fn request(claim: &Claim) -> Option<&str> {
 }
 
 pub(crate) fn reclaim_policy(volume: &Volume) -> &str {
-    volume
-        .spec
-        .as_ref()
-        .and_then(|it| it.persistent_volume_reclaim_policy.as_deref())
-        .unwrap_or("Retain")
+    let spec = volume.spec.as_ref();
+    spec.and_then(|it| it.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
 }
 
 pub(crate) fn node_name(pod: &Pod) -> Option<&str> {

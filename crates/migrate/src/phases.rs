@@ -134,10 +134,8 @@ impl<C: Cluster> Migration<C> {
             self.api()?.delete::<Claim>(&self.claim, Some(unchanged))?;
         }
         if found.as_ref().and_then(volume_name) != Some(&new) {
-            require(
-                found.is_none_or(|it| uid.get() == Some(it.uid())),
-                Error::ClaimTaken(new.clone()),
-            )?;
+            let is_free = found.is_none_or(|it| uid.get() == Some(it.uid()));
+            require(is_free, Error::ClaimTaken(new.clone()))?;
             self.replace_claim(&claim)?;
         }
         self.lift_fence()?;

@@ -24,11 +24,8 @@ pub(crate) enum Contents {
 impl Survey {
     /// Returns `None` for the answer of an image before 0.8, which makes no surveys.
     pub(crate) fn parse(answer: &str) -> Result<Option<Self>> {
-        answer
-            .starts_with('{')
-            .then(|| serde_json::from_str(answer))
-            .transpose()
-            .map_err(Error::Survey)
+        let survey = answer.starts_with('{').then(|| serde_json::from_str(answer));
+        survey.transpose().map_err(Error::Survey)
     }
 }
 

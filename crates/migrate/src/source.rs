@@ -95,10 +95,8 @@ impl<C: Cluster> Migration<C> {
         }
         if let Some(found) = &users.node {
             let is_same = state.source_node.pin(found) && state.seen_on.pin(found);
-            require(
-                is_same,
-                Change::Moved { pinned: state.source_node.to_string(), found: found.clone() },
-            )?;
+            let pinned = state.source_node.to_string();
+            require(is_same, Change::Moved { pinned, found: found.clone() })?;
         }
         let name = state.source_node.get().or(named);
         require(name.is_some() || !is_ambiguous, Refusal::Unlocated)?;
@@ -132,10 +130,8 @@ impl<C: Cluster> Migration<C> {
         let node = source.node_name().unwrap_or_default().to_owned();
         require(survey.contents == Contents::Present || may_be_empty, Refusal::Empty(node))?;
         let is_same = state.origin.pin(&survey.origin);
-        require(
-            is_same,
-            Change::Origin { pinned: state.origin.to_string(), found: survey.origin.clone() },
-        )
+        let pinned = state.origin.to_string();
+        require(is_same, Change::Origin { pinned, found: survey.origin.clone() })
     }
 
     /// An image that makes no surveys may copy only if nothing depends on one.

@@ -89,17 +89,9 @@ impl State {
     pub(crate) fn read(map: &ConfigMap) -> Result<Self> {
         let state = Self::deserialize(json!(map.data)).map_err(Error::State)?;
         let owners = state.owners.to_lowercase();
-        let names = [
-            &state.old,
-            &state.new,
-            &state.class,
-            &state.node,
-            &state.seen_on.0,
-            &state.source_node.0,
-        ];
-        for name in
-            owners.split([' ', '/']).chain(names.map(String::as_str)).filter(|it| !it.is_empty())
-        {
+        let State { old, new, class, node, seen_on, source_node, .. } = &state;
+        let names = [old, new, class, node, &seen_on.0, &source_node.0].map(String::as_str);
+        for name in owners.split([' ', '/']).chain(names).filter(|it| !it.is_empty()) {
             crate::object_name(name)
                 .map_err(|error| Error::State(serde_json::Error::custom(error)))?;
         }

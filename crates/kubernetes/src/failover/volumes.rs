@@ -3,7 +3,7 @@
 //! The node may only be cut off, so its pods may still be running. Holdfast fences its own volumes,
 //! but the replacement of a pod would be a second writer on any other volume.
 
-use crate::scheduling::is_finished;
+use crate::scheduling::{claim_name, is_finished, volumes};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use kube::ResourceExt as _;
 use std::collections::BTreeSet;
@@ -62,19 +62,12 @@ fn is_harmless(volume: &Volume) -> bool {
         || volume.csi.as_ref().is_some_and(|inline| inline.read_only == Some(true))
 }
 
-fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
-    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten())
-}
-
 fn claims(pod: &Pod) -> impl Iterator<Item = Claim> {
     volumes(pod).filter_map(|volume| claim(pod, volume))
 }
 
-/// The claim that a volume names, or that Kubernetes creates for an ephemeral volume.
 fn claim(pod: &Pod, volume: &Volume) -> Option<Claim> {
-    let named = volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone());
-    let created = volume.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name_any(), volume.name));
-    pod.namespace().zip(named.or(created))
+    pod.namespace().zip(claim_name(pod, volume))
 }
 
 #[cfg(test)]

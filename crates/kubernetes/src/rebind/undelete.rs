@@ -1,6 +1,6 @@
 //! Takes the volumes of deleted claims out of the trash, and describes their objects.
 
-use super::{ExistingObjects, Planned, Rebind, RebindError, Rebound, is_in, plan};
+use super::{ExistingObjects, Planned, Rebind, RebindError, Rebound, is_in, plan, subject};
 use holdfast_api::{
     client::{Client, ClientError},
     types::{DeletedVolume, UndeleteVolume, VolumePhase, VolumeStatus},
@@ -35,9 +35,7 @@ impl Rebind {
                 taken_out.iter().filter_map(|it| it.notice.as_deref()).for_each(warn);
                 outcome = taken_out.map_err(RebindError::from).and(outcome);
             }
-            let claim =
-                record.as_ref().map(|it| format!(" of claim {}/{}", it.namespace, it.claim));
-            all.push((format!("volume {}{}", volume.name, claim.unwrap_or_default()), outcome));
+            all.push((subject(&volume, record.as_ref()), outcome));
         }
         Ok(all)
     }

@@ -5,7 +5,7 @@ use super::{Shares, placement::PODS};
 use crate::{
     Error,
     events::{Events, Reason, claim_of},
-    persist,
+    repeat,
     scheduling::has_condition,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
@@ -19,10 +19,8 @@ const PULL_FAILURES: [&str; 4] =
 
 pub(crate) async fn run(kube: &kube::Client) -> Infallible {
     let mut events = Events::new(kube);
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        persist(POLL_INTERVAL, async || report(kube, &mut events).await).await;
-    }
+    tokio::time::sleep(POLL_INTERVAL).await;
+    repeat(POLL_INTERVAL, async || report(kube, &mut events).await).await
 }
 
 async fn report(kube: &kube::Client, events: &mut Events) -> Result<(), Error> {

@@ -111,10 +111,8 @@ impl SharePlacement {
         let addresses = shares.config_maps.get(ADDRESSES).await?.data.unwrap_or_default();
         let mut candidates = self.candidates(kube).await?;
         for assignment in slices.values().filter_map(annotation::<Assignment>) {
-            candidates
-                .iter_mut()
-                .filter(|it| it.pod == assignment.pod)
-                .for_each(|it| it.shares += 1);
+            let serving = candidates.iter_mut().filter(|it| it.pod == assignment.pod);
+            serving.for_each(|it| it.shares += 1);
         }
         let mut outcome = Ok(());
         for (service, record) in shares.list().await? {
