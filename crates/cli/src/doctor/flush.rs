@@ -99,6 +99,7 @@ impl Flushes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::doctor::Severity;
 
     #[test]
     fn the_median_is_judged_by_the_kind_of_cache() {
