@@ -174,7 +174,7 @@ async fn store(
         .for_level(cluster.catalogue().feature_level());
     match owner {
         Some(owner) => preconditions::propose(cluster, owner, expect, command).await,
-        None => cluster.propose(command).await.map_err(|error| errors::refused(cluster, error)),
+        None => errors::propose(cluster, command).await,
     }
     .map(drop)
 }

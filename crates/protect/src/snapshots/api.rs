@@ -11,12 +11,9 @@ pub mod status;
 pub mod views;
 
 use super::create::CreateError;
-use crate::snapshots;
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_cluster::{Cluster, api::errors};
-use holdfast_meta::{
-    Catalogue, Rejected, Snapshot, SnapshotChange, SnapshotRejection, Volume, VolumeName,
-};
+use holdfast_meta::{Catalogue, Snapshot, Volume, VolumeName};
 
 /// The snapshot that `text` names, as `VOLUME@NAME` or by id, and its volume.
 pub(crate) fn find(catalogue: &Catalogue, text: &str) -> Result<(Snapshot, Volume), ErrorBody> {
@@ -41,14 +38,6 @@ async fn current(cluster: &Cluster, text: &str) -> Result<(Snapshot, Volume), Er
 fn not_found(kind: &str, name: &str, remedy: &str) -> ErrorBody {
     let message = format!("there is no {kind} {name}");
     ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoSnapshot)
-}
-
-async fn propose(cluster: &Cluster, change: SnapshotChange) -> Result<(), ErrorBody> {
-    snapshots::propose(cluster, change).await.map_err(|error| errors::refused(cluster, error))
-}
-
-fn rejected(cluster: &Cluster, rejection: SnapshotRejection) -> ErrorBody {
-    errors::refused(cluster, Rejected::Snapshot(rejection).into())
 }
 
 pub(crate) fn failed(cluster: &Cluster, error: CreateError) -> ErrorBody {

@@ -2,13 +2,14 @@
 
 use super::{
     local::{LocalEngine, StepError},
-    plan::{self, CheckStep, Revert},
+    plan::{self, CheckStep},
     propose,
 };
 use holdfast_cluster::{
     Cluster,
     runner::{self, Controller, Next, Schedule},
 };
+use holdfast_engine::revert::RevertStep;
 use holdfast_meta::{Catalogue, SnapshotChange, Volume};
 use holdfast_reconcile::{AttachMode, SnapshotWork, snapshot_work};
 use holdfast_types::{Epoch, SnapshotId, VolumeId};
@@ -89,12 +90,14 @@ impl Worker<'_> {
             _ => {
                 let held = self.engine.snapshots().await?;
                 let unfinished = self.engine.unfinished_revert().await?;
-                let Some(revert) = plan::revert(catalogue, volume, snapshot, &held, unfinished)
-                else {
+                let Some(steps) = plan::revert_steps(snapshot, &held, unfinished) else {
                     let check = SnapshotChange::RequestCheck(volume.id);
                     return Ok(propose(self.engine.cluster, check).await?);
                 };
-                self.log_revert(revert).await?
+                let succeeded = self.log_revert(volume, steps).await?;
+                let event = plan::revert_event(catalogue, volume, snapshot, succeeded);
+                event.into_iter().for_each(|it| self.engine.cluster.events.record(it));
+                succeeded
             }
         };
         self.unreported = Some((snapshot, succeeded));
@@ -105,19 +108,12 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Returns `true` if the revert is committed, and `false` if the replicas lack free space for
-    /// it.
-    async fn log_revert(&self, revert: Revert) -> Result<bool, StepError> {
-        let (succeeded, event) = match self.engine.take_steps(revert.steps).await {
-            Err(StepError::NoSpace)
-                if revert.may_end_midway || self.engine.unfinished_revert().await?.is_empty() =>
-            {
-                (false, revert.on_failure)
-            }
-            reverted => (reverted.map(|()| true)?, revert.on_success),
-        };
-        event.into_iter().for_each(|it| self.engine.cluster.events.record(it));
-        Ok(succeeded)
+    /// Takes the steps of a revert, and returns its [`plan::outcome`].
+    async fn log_revert(&self, volume: &Volume, steps: Vec<RevertStep>) -> Result<bool, StepError> {
+        let taken = self.engine.take_steps(steps).await;
+        let must_finish = plan::depends_on_markers(volume, &taken)
+            && !self.engine.unfinished_revert().await?.is_empty();
+        plan::outcome(taken, must_finish)
     }
 
     async fn check(&self, catalogue: &Catalogue, volume: &Volume) -> Result<(), StepError> {

@@ -117,10 +117,7 @@ impl LocalEngine<'_> {
     }
 
     pub async fn take_steps(&self, steps: Vec<RevertStep>) -> Result<(), StepError> {
-        // The marker of a reserved volume may earmark all the free space that was checked for it,
-        // until the revert has ended. Replicas admit the revert's record into that space.
-        let keeps_space = self.volume.is_striped()
-            && self.cluster.volume(self.volume).is_some_and(|it| it.has_reserved_space());
+        let keeps_space = plan::revert_keeps_space(&self.cluster.catalogue(), self.volume);
         for step in steps {
             match step {
                 RevertStep::Mark(id, label) => {

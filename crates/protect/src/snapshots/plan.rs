@@ -1,7 +1,7 @@
 //! Decides where a snapshot's engine runs, and how the catalogue and a volume's replicas are made to
 //! agree on its snapshots. This module performs no I/O.
 
-use super::local::{HeldSnapshots, markers};
+use super::local::{HeldSnapshots, StepError, markers};
 use holdfast_cluster::Fitness;
 use holdfast_engine::revert::{self, RevertStep};
 use holdfast_meta::{Catalogue, Command, Inflow, InflowStage, SnapshotChange, Volume};
@@ -39,39 +39,54 @@ pub(super) fn is_outdated(
     mode == AttachMode::Maintenance && catalogue.volume(id).is_some_and(awaits_next)
 }
 
-/// The steps of a revert, and the event for each outcome.
-pub(super) struct Revert {
-    pub(super) steps: Vec<RevertStep>,
-    /// Once the stripes have the marker, some of them may have reverted, so the others must follow. Only
-    /// a deleted volume is exempt.
-    pub(super) may_end_midway: bool,
-    pub(super) on_success: Option<String>,
-    pub(super) on_failure: Option<String>,
-}
-
 /// Continues with the `steps` that an interrupted revert has left. Returns `None` if the replicas lack the
 /// snapshot, and so cannot apply the revert. A check then removes both from the catalogue.
-pub(super) fn revert(
-    catalogue: &Catalogue,
-    volume: &Volume,
+pub(super) fn revert_steps(
     snapshot: SnapshotId,
     held: &HeldSnapshots,
     mut steps: Vec<RevertStep>,
-) -> Option<Revert> {
+) -> Option<Vec<RevertStep>> {
     held.whole().iter().find(|it| it.id == snapshot)?;
     if !steps.contains(&RevertStep::Revert(snapshot)) {
         steps.extend(revert::steps(snapshot, SnapshotId::random()));
     }
-    let (target, is_deleted) = (name_of(catalogue, snapshot), volume.keeps_only_snapshots());
-    let event = |what| (!is_deleted).then(|| format!("volume {}: {what}", volume.name));
-    Some(Revert {
-        steps,
-        may_end_midway: is_deleted,
-        on_success: event(format!("reverted to snapshot {target}")),
-        on_failure: event(format!(
-            "cannot revert to snapshot {target}, because its disks are full"
-        )),
-    })
+    Some(steps)
+}
+
+/// Whether a revert needs no second check of free space. The marker of a reserved volume may earmark all
+/// the space that was checked for it, until the revert has ended. Replicas admit the revert's record into
+/// that space.
+pub(super) fn revert_keeps_space(catalogue: &Catalogue, id: VolumeId) -> bool {
+    id.is_striped() && catalogue.volume(id).is_some_and(|it| it.has_reserved_space())
+}
+
+/// Whether the outcome of a revert depends on its markers. Once the stripes have the marker, some of them
+/// may have reverted, so the others must follow. Only a deleted volume is exempt.
+pub(super) fn depends_on_markers(volume: &Volume, taken: &Result<(), StepError>) -> bool {
+    matches!(taken, Err(StepError::NoSpace)) && !volume.keeps_only_snapshots()
+}
+
+/// Returns `true` if a revert is committed, and `false` if it is abandoned for lack of free space. After
+/// an error it is repeated.
+pub(super) fn outcome(taken: Result<(), StepError>, must_finish: bool) -> Result<bool, StepError> {
+    match taken {
+        Err(StepError::NoSpace) if !must_finish => Ok(false),
+        taken => taken.map(|()| true),
+    }
+}
+
+pub(super) fn revert_event(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    snapshot: SnapshotId,
+    succeeded: bool,
+) -> Option<String> {
+    let target = name_of(catalogue, snapshot);
+    let what = match succeeded {
+        true => format!("reverted to snapshot {target}"),
+        false => format!("cannot revert to snapshot {target}, because its disks are full"),
+    };
+    (!volume.keeps_only_snapshots()).then(|| format!("volume {}: {what}", volume.name))
 }
 
 /// What the markers on a volume's replicas call for.
@@ -221,9 +236,22 @@ mod tests {
             (vec![report.clone()], vec![], Some(once())),
             (vec![report], once(), Some(once())),
         ] {
-            let planned =
-                revert(&catalogue, volume, id, &HeldSnapshots::of(vec![held]), unfinished);
-            assert_eq!(planned.map(|it| it.steps), expected);
+            assert_eq!(revert_steps(id, &HeldSnapshots::of(vec![held]), unfinished), expected);
+        }
+    }
+
+    #[test]
+    fn a_revert_is_abandoned_only_for_lack_of_space_and_before_it_must_finish() {
+        let catalogue = one_volume();
+        let volume = catalogue.volume(VOLUME).unwrap();
+        for (taken, has_markers, expected) in [
+            (Ok(()), false, Some(true)),
+            (Err(StepError::NoSpace), false, Some(false)),
+            (Err(StepError::NoSpace), true, None),
+            (Err(StepError::NoCurrentReplica), false, None),
+        ] {
+            let must_finish = depends_on_markers(volume, &taken) && has_markers;
+            assert_eq!(outcome(taken, must_finish).ok(), expected);
         }
     }
 }

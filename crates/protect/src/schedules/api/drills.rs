@@ -9,6 +9,7 @@ use holdfast_local::clock::now_ms;
 use holdfast_meta::{
     BackupChange, Command, DrillChange, DrillState, DrillSuccess, TargetName, Volume,
 };
+use holdfast_types::VolumeId;
 
 pub async fn list(cluster: &Cluster, only: Option<String>) -> Result<Vec<DrillStatus>, ErrorBody> {
     let of = |volume: &Volume| {
@@ -31,7 +32,8 @@ pub async fn start(
 ) -> Result<DrillStatus, ErrorBody> {
     let (target, volume) =
         (errors::parse(target)?, preconditions::volume(cluster, name, expect).await?);
-    propose(cluster, &volume, expect, &target, now_ms(), DrillChange::Request(None)).await?;
+    let request = command(volume.id, &target, now_ms(), DrillChange::Request(None));
+    preconditions::propose(cluster, &volume, expect, request).await?;
     Ok(describe(&cluster.volume(volume.id).unwrap_or(volume), &target))
 }
 
@@ -43,25 +45,14 @@ pub async fn cancel(
 ) -> Result<(), ErrorBody> {
     let (target, volume): (TargetName, _) =
         (errors::parse(target)?, preconditions::volume(cluster, name, expect).await?);
-    match volume.drill(&target).and_then(|it| it.requested_ms) {
-        Some(at_ms) => {
-            propose(cluster, &volume, expect, &target, at_ms, DrillChange::End(None)).await
-        }
-        None => Ok(()),
-    }
+    let Some(at_ms) = volume.drill(&target).and_then(|it| it.requested_ms) else { return Ok(()) };
+    let end = command(volume.id, &target, at_ms, DrillChange::End(None));
+    preconditions::propose(cluster, &volume, expect, end).await.map(drop)
 }
 
-async fn propose(
-    cluster: &Cluster,
-    volume: &Volume,
-    expect: &Expect,
-    target: &TargetName,
-    requested_ms: u64,
-    change: DrillChange,
-) -> Result<(), ErrorBody> {
-    let change =
-        BackupChange::Drill { volume: volume.id, target: target.clone(), requested_ms, change };
-    preconditions::propose(cluster, volume, expect, Command::Backup(change)).await.map(drop)
+fn command(volume: VolumeId, target: &TargetName, at_ms: u64, change: DrillChange) -> Command {
+    let target = target.clone();
+    Command::Backup(BackupChange::Drill { volume, target, requested_ms: at_ms, change })
 }
 
 fn describe(volume: &Volume, target: &TargetName) -> DrillStatus {

@@ -5,20 +5,21 @@
 
 pub(crate) mod plan;
 
-use super::{failed, find, propose, rejected};
+use super::{failed, find};
 use crate::snapshots::{
     abandon::abandon,
     create,
     members::{choose_members, fresh, snapshot_view_of, with_members},
+    propose,
 };
 use holdfast_api::types::{CreateVolume, ErrorBody, Reason, VolumeSource};
 use holdfast_cluster::{Cluster, api::errors, security::Security};
 use holdfast_meta::{
-    COPY_LABEL, FeatureLevel, NewClone, Snapshot, SnapshotChange, SnapshotLabel, SnapshotRejection,
+    FeatureLevel, NewClone, Rejected, Snapshot, SnapshotChange, SnapshotLabel, SnapshotRejection,
     Volume, VolumeName, VolumeSettings, VolumeSummary,
     placement::{Need, Wishes},
 };
-use holdfast_types::{NodeId, SnapshotId};
+use holdfast_types::NodeId;
 use holdfast_volumes::{
     creation::{self, Request, proposal},
     trash::room,
@@ -121,9 +122,7 @@ async fn share(
 
     let from = snapshot.full_name().unwrap_or(source.name);
     cluster.events.record(format!("volume {name}: cloned from {from}"));
-    let degraded = (count < usize::from(replicas)).then(|| {
-        format!("the clone starts with {count} of {replicas} replicas, and the rest is built in the background")
-    });
+    let degraded = plan::degraded_notice(count, replicas);
     Ok(creation::both(degraded, creation::wait_ready(cluster, id).await?))
 }
 
@@ -148,14 +147,7 @@ async fn copy(
             }
             snapshot
         }
-        None => {
-            let label = SnapshotLabel {
-                name: format!("clone-{:.8}", SnapshotId::random().to_string()).parse().ok(),
-                labels: [(COPY_LABEL.to_owned(), request.name.to_string())].into(),
-                ..SnapshotLabel::default()
-            };
-            take_snapshot(cluster, &source, &label).await?
-        }
+        None => take_snapshot(cluster, &source, &plan::label_for_copy(&request.name)).await?,
     };
     request.source =
         holdfast_meta::VolumeSource::Copy(snapshot.volume, snapshot.id, from.to_string());
@@ -197,5 +189,6 @@ async fn take_snapshot(
     let created = create::create(cluster, &[volume.id], label).await;
     let (ids, catalogue) = (created.map_err(|error| failed(cluster, error))?, cluster.catalogue());
     let snapshot = ids.first().and_then(|id| catalogue.snapshot(*id)).cloned();
-    snapshot.ok_or_else(|| rejected(cluster, SnapshotRejection::Busy(volume.name.clone())))
+    let busy = || Rejected::from(SnapshotRejection::Busy(volume.name.clone()));
+    snapshot.ok_or_else(|| errors::refused(cluster, busy().into()))
 }

@@ -1,13 +1,15 @@
 //! Snapshot groups. A group has no record of its own: it is the snapshots that carry its id.
 
-use super::{failed, not_found, propose, status};
+use super::{failed, not_found, status};
 use crate::snapshots::create;
 use holdfast_api::types::{CreateSnapshotGroup, ErrorBody, ErrorCode, Expect, SnapshotGroupStatus};
 use holdfast_cluster::{
     Cluster,
     api::{errors, preconditions},
 };
-use holdfast_meta::{Catalogue, FeatureLevel, GROUP_VOLUMES_MAX, SnapshotChange, SnapshotLabel};
+use holdfast_meta::{
+    Catalogue, Command, FeatureLevel, GROUP_VOLUMES_MAX, SnapshotChange, SnapshotLabel,
+};
 use holdfast_types::SnapshotId;
 use std::collections::BTreeSet;
 
@@ -56,7 +58,8 @@ pub async fn delete(cluster: &Cluster, text: &str) -> Result<(), ErrorBody> {
     errors::catch_up(cluster).await?;
     let catalogue = cluster.catalogue();
     let id = find(&catalogue, text)?;
-    propose(cluster, SnapshotChange::Delete(catalogue.group(id).map(|it| it.id).collect())).await?;
+    let delete = SnapshotChange::Delete(catalogue.group(id).map(|it| it.id).collect());
+    errors::propose(cluster, Command::Snapshot(delete)).await?;
     cluster.events.record(format!("snapshot group {}: deleted", describe(&catalogue, id).name));
     Ok(())
 }

@@ -42,11 +42,7 @@ pub async fn preview(cluster: &Cluster, names: &str) -> Result<DeletionPreview, 
     let mut drives = BTreeMap::new();
     for (stripe, snapshots) in &families {
         let answers = measure(cluster, &catalogue, snapshots, stripe.place()).await;
-        found.freed_bytes += answers.iter().filter_map(|it| it.1).max().ok_or_else(|| {
-            let message = format!("no replica of {} could measure its snapshots", snapshots[0].volume_name);
-            let remedy = "a node with a replica must be online and run release 0.6 or later; see `holdfast status`";
-            ErrorBody::new(ErrorCode::Unavailable, message, remedy)
-        })?;
+        found.freed_bytes += most_freed(&answers, snapshots[0])?;
         for (disk, bytes) in answers {
             let sum = drives.entry(disk.drive()).or_insert(Some(0));
             *sum = sum.zip(bytes).map(|(sum, bytes)| sum + bytes);
@@ -61,6 +57,15 @@ pub async fn preview(cluster: &Cluster, names: &str) -> Result<DeletionPreview, 
     found.disks.sort_by(|a, b| (&a.node, &a.path).cmp(&(&b.node, &b.path)));
     found.clones.sort();
     Ok(found)
+}
+
+/// The most that any disk would free. This fails if no disk has answered.
+fn most_freed(answers: &[(DiskId, Option<u64>)], snapshot: &Snapshot) -> Result<u64, ErrorBody> {
+    answers.iter().filter_map(|it| it.1).max().ok_or_else(|| {
+        let message = format!("no replica of {} could measure its snapshots", snapshot.volume_name);
+        let remedy = "a node with a replica must be online and run release 0.6 or later; see `holdfast status`";
+        ErrorBody::new(ErrorCode::Unavailable, message, remedy)
+    })
 }
 
 /// Returns the exclusive and the written bytes of a snapshot, from the first replica that answers.

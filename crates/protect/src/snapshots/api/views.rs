@@ -6,14 +6,16 @@ use holdfast_api::types::{AttachVolume, ErrorBody, Expect, Reason};
 use holdfast_cluster::{Cluster, api::errors};
 use holdfast_meta::{Catalogue, CloneOrigin, Command, Snapshot, Volume, VolumeName, VolumeRole};
 
-/// The snapshot and the volume that `name` refers to, if that is a snapshot without a view.
-fn without_view(catalogue: &Catalogue, name: &str) -> Option<(Snapshot, Volume)> {
+/// The snapshot and the volume that `name` refers to, if that is the expected snapshot and has no view.
+fn without_view(catalogue: &Catalogue, name: &str, expect: &Expect) -> Option<(Snapshot, Volume)> {
     let is_candidate = name.contains('@') && catalogue.find_volume(name).is_none();
-    is_candidate.then(|| find(catalogue, name).ok()).flatten()
+    let found = is_candidate.then(|| find(catalogue, name).ok()).flatten();
+    found.filter(|(it, _)| expect.if_id.as_ref().is_none_or(|id| *id == it.id.to_string()))
 }
 
-fn is_expected(snapshot: &Snapshot, expect: &Expect) -> bool {
-    expect.if_id.as_ref().is_none_or(|id| *id == snapshot.id.to_string())
+/// Whether a detach has failed only because the snapshot `name` was not attached.
+fn was_detached(catalogue: &Catalogue, name: &str, expect: &Expect, error: &ErrorBody) -> bool {
+    error.reason == Reason::NoVolume && without_view(catalogue, name, expect).is_some()
 }
 
 /// The name of a snapshot's view, and conditions that rule out a later snapshot of that name.
@@ -29,7 +31,7 @@ pub async fn resolve(
 
 /// A detached volume on the source's replicas, which describes a snapshot that has no view.
 pub fn placeholder(catalogue: &Catalogue, name: &str) -> Option<Volume> {
-    let (snapshot, source) = without_view(catalogue, name)?;
+    let (snapshot, source) = without_view(catalogue, name, &Expect::default())?;
     let (name, size_bytes) = (snapshot.full_name()?, snapshot.size_bytes);
     let origin = CloneOrigin {
         snapshot: snapshot.id,
@@ -61,8 +63,8 @@ pub async fn prepare(
     };
     errors::catch_up(cluster).await?;
     let node = errors::node(cluster, attach.node.as_deref())?;
-    let missing = without_view(&cluster.catalogue(), name);
-    if let Some((snapshot, source)) = missing.filter(|(it, _)| is_expected(it, expect)) {
+    let missing = without_view(&cluster.catalogue(), name, expect);
+    if let Some((snapshot, source)) = missing {
         let node = holdfast_volumes::attach::engine_node(cluster, &source, node).await?;
         clones::create_view(cluster, view, &snapshot, &source, node).await?;
     }
@@ -77,9 +79,7 @@ pub async fn clean_up(
     detached: Result<Option<String>, ErrorBody>,
 ) -> Result<Option<String>, ErrorBody> {
     let catalogue = cluster.catalogue();
-    if detached.as_ref().is_err_and(|error| error.reason == Reason::NoVolume)
-        && without_view(&catalogue, name).is_some_and(|(it, _)| is_expected(&it, expect))
-    {
+    if detached.as_ref().is_err_and(|error| was_detached(&catalogue, name, expect, error)) {
         return Ok(Some(format!("snapshot {name} was not attached")));
     }
     let notice = detached?;

@@ -3,10 +3,11 @@
 use holdfast_api::types::{CreateVolume, VolumeSource};
 use holdfast_cluster::volume_settings::resolve;
 use holdfast_meta::{
-    Catalogue, CopyKind, Creation, FeatureLevel, MEMBERS_MAX, Rejected, SettingsPatch, Snapshot,
-    SnapshotRejection, Volume, VolumeName, VolumeSettings,
+    COPY_LABEL, Catalogue, CopyKind, Creation, FeatureLevel, MEMBERS_MAX, Rejected, SettingsPatch,
+    Snapshot, SnapshotLabel, SnapshotRejection, Volume, VolumeName, VolumeSettings,
     placement::{Need, PlacementRequest, Wishes},
 };
+use holdfast_types::SnapshotId;
 use holdfast_volumes::creation::{
     Difference, Refusal, Request, check_placement, check_size, check_stripes, compare,
     required_level,
@@ -67,8 +68,7 @@ pub(crate) fn plan(
             ..create.clone()
         };
         let request = Request { inherited: Some(settings), ..Request::empty(name.clone(), create) };
-        let method = Method::Copy(Box::new(request));
-        return Ok(Plan { method, size_bytes, level });
+        return Ok(Plan { method: Method::Copy(Box::new(request)), size_bytes, level });
     }
     Ok(Plan { method: Method::Share(settings), size_bytes, level })
 }
@@ -95,6 +95,20 @@ fn settings(
         check_placement(catalogue, source, &settings, size_bytes)?;
     }
     Ok(settings)
+}
+
+/// The notice for a sharing clone that has found only `count` disks with its snapshot.
+pub(super) fn degraded_notice(count: usize, replicas: u8) -> Option<String> {
+    (count < usize::from(replicas)).then(|| {
+        format!("the clone starts with {count} of {replicas} replicas, and the rest is built in the background")
+    })
+}
+
+/// The label of the snapshot that a copying clone takes of its source.
+pub(super) fn label_for_copy(clone: &VolumeName) -> SnapshotLabel {
+    let name = format!("clone-{:.8}", SnapshotId::random().to_string()).parse().ok();
+    let labels = [(COPY_LABEL.to_owned(), clone.to_string())].into();
+    SnapshotLabel { name, labels, ..SnapshotLabel::default() }
 }
 
 /// The room that a copying clone needs, which the rehearsal of `request` has described as `new`.
