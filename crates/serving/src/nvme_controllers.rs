@@ -59,6 +59,12 @@ impl AdmittedHosts {
     fn local(&self, nqn: &str) -> Option<&LocalHost> {
         self.local.as_ref().filter(|local| local.nqn() == nqn)
     }
+
+    /// Whether a host is told that its attachment has ended, which makes Linux remove the disk. A local
+    /// device is exempt, because its helper removes the disk.
+    fn is_told_of_end(&self, nqn: &str, state: PathState) -> bool {
+        state == PathState::Ended && self.local(nqn).is_none()
+    }
 }
 
 /// Why the allow-list of hosts is unusable. The message contains no secret.
@@ -137,14 +143,10 @@ impl Acceptor {
             return tracing::debug!(%peer, host, ?end, "NVMe discovery ended");
         };
         let state = nvme_paths::open(&self.control.cluster, subsystem).await;
-        // Either answer makes Linux remove the disk. A local device is exempt, because its helper
-        // removes the disk.
-        if state == PathState::Ended && self.nvme_hosts.local(&host).is_none() {
+        if self.nvme_hosts.is_told_of_end(&host, state) {
             let reason = "the attachment has ended; `holdfast volume show` prints the current NQN";
             tracing::info!(%peer, nqn = subsystem.nqn, reason, "NVMe host refused");
-            if matches!(role, Role::Admin(..))
-                && !self.nvme_controllers.ignores_refusals(&queue, subsystem)
-            {
+            if self.tries_refusal(&role, &queue, subsystem) {
                 return nvme::refuse_as_ended(stream, &queue).await;
             }
             let end = nvme::serve_ended(&mut stream, &queue, subsystem).await;
@@ -185,6 +187,12 @@ impl Acceptor {
             }
         };
         spawn_on_shard(&self.control.cluster, stripe, "connection", serve).await;
+    }
+
+    /// Whether an ended attachment is reported by a refusal, and not by a controller without a namespace.
+    /// This counts the refusal.
+    fn tries_refusal(&self, role: &Role, queue: &ConnectedQueue, subsystem: &Subsystem) -> bool {
+        matches!(role, Role::Admin(..)) && !self.nvme_controllers.ignores_refusals(queue, subsystem)
     }
 
     /// Runs the handshake, and logs the reason if it fails.

@@ -176,12 +176,13 @@ impl ConditionalRegistry for ReservationProposer {
 
 impl ReservationProposer {
     fn propose(&self, command: Option<Command>, done: DecisionCallback) {
-        let decided = self.control.spawn(decide(self.cluster.clone(), self.volume, command));
+        let decided = self.control.spawn(commit(self.cluster.clone(), self.volume, command));
         spawn_local(async move { done(decided.await.unwrap_or(Err(DecisionError::Unavailable))) });
     }
 }
 
-async fn decide(
+/// Has the metadata group decide `command`, if there is one, and applies the result on this node.
+async fn commit(
     cluster: Cluster,
     volume: VolumeId,
     command: Option<Command>,
@@ -214,8 +215,7 @@ pub async fn catch_up(
         tracing::warn!(%volume, "the volume's engine did not enforce a reservation in time");
         return Err(DecisionError::Unavailable);
     }
-    refresh_all(cluster, volume, drop).await.map_err(|_| DecisionError::Unavailable)?;
-    Ok(())
+    refresh_all(cluster, volume, drop).await.map(drop).map_err(|_| DecisionError::Unavailable)
 }
 
 /// Proposes a reservation change, and returns its fence number.

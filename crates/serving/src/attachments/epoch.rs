@@ -7,7 +7,7 @@ use super::{
 use crate::handover::live_peers;
 use holdfast_cluster::Cluster;
 use holdfast_engine::core::StopReason;
-use holdfast_meta::{Catalogue, Command, Doubt, ProgressChange, Volume};
+use holdfast_meta::{Catalogue, Command, ProgressChange, Volume};
 use holdfast_types::{Epoch, VolumeId};
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -15,20 +15,14 @@ use std::{
 };
 use tokio::{sync::watch, time::timeout};
 
-/// Returns once `volume recover` has ended `epoch` to choose between two histories, or once a volume in
-/// the trash has ended the epoch of its maintenance engine to give up a replica.
+/// Returns once [`plan::is_revoked`] holds for the engine of `epoch`.
 pub(super) async fn revoked(
     cluster: &Cluster,
     volume: VolumeId,
     epoch: Epoch,
     mut touched: watch::Receiver<()>,
 ) {
-    let is_revoked = |catalogue: &Catalogue| {
-        catalogue.volume(volume).is_some_and(|it| {
-            it.epoch > epoch && (has_diverged(it) || it.maintenance_node == Some(cluster.me.id))
-        })
-    };
-    while !is_revoked(&cluster.catalogue()) {
+    while !plan::is_revoked(&cluster.catalogue(), volume, epoch, cluster.me.id) {
         if touched.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -44,10 +38,7 @@ impl AttachmentTask {
             self.cluster.record_progress().await?;
             self.has_findings = false;
         }
-        match self.cluster.catalogue().volume(self.volume).filter(|it| has_diverged(it)) {
-            Some(volume) => Err(AttachFailure::Diverged(volume.shown_name())),
-            None => Ok(()),
-        }
+        plan::check_histories(&self.cluster.catalogue(), self.volume)
     }
 
     /// Remembers why an engine has stopped by itself.
@@ -112,8 +103,4 @@ impl AttachmentTask {
         // The sender lives as long as the group.
         granted.await.map(|it| it.clone()).unwrap_or_default()
     }
-}
-
-fn has_diverged(volume: &Volume) -> bool {
-    volume.stripes().any(|it| it.has_doubt(Doubt::Diverged))
 }

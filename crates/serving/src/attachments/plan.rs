@@ -7,7 +7,9 @@ use holdfast_engine::{
     runtime::{AttachVolume, ReplicaList},
     shard::ReadZones,
 };
-use holdfast_meta::{Catalogue, CommandOutcome, FeatureLevel, ProposeError, Rejected, Volume};
+use holdfast_meta::{
+    Catalogue, CommandOutcome, Doubt, FeatureLevel, ProposeError, Rejected, Volume,
+};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, DesiredStripe, attach_spec};
 use holdfast_types::{Backoff, Epoch, NodeId, StripeId, VolumeId};
 use std::{
@@ -46,6 +48,23 @@ pub(super) fn last_skipped_epoch(
 /// restart a failed clone only until then.
 pub(super) fn may_start(catalogue: &Catalogue, volume: VolumeId) -> bool {
     !catalogue.volume(volume).is_some_and(|it| it.stripes().any(|it| it.awaits_first_members()))
+}
+
+/// Fails if an operator has to choose between the histories of the volume's replicas.
+pub(super) fn check_histories(catalogue: &Catalogue, id: VolumeId) -> Result<(), AttachFailure> {
+    let diverged = catalogue.volume(id).filter(|it| has_diverged(it));
+    diverged.map_or(Ok(()), |it| Err(AttachFailure::Diverged(it.shown_name())))
+}
+
+/// Whether `volume recover` has ended `epoch` to choose between two histories, or a volume in the trash
+/// has ended the epoch of its maintenance engine to give up a replica.
+pub(super) fn is_revoked(catalogue: &Catalogue, id: VolumeId, epoch: Epoch, me: NodeId) -> bool {
+    let newer = catalogue.volume(id).filter(|it| it.epoch > epoch);
+    newer.is_some_and(|it| has_diverged(it) || it.maintenance_node == Some(me))
+}
+
+fn has_diverged(volume: &Volume) -> bool {
+    volume.stripes().any(|it| it.has_doubt(Doubt::Diverged))
 }
 
 /// What the answer to a request for an epoch calls for.
@@ -206,6 +225,15 @@ mod tests {
             (ProposeError::Unknown, None),
         ] {
             assert_eq!(grant(Err(error)).ok(), expected);
+        }
+    }
+
+    #[test]
+    fn an_attached_volume_with_one_history_keeps_its_engine() {
+        let catalogue = attached_volume();
+        assert!(check_histories(&catalogue, VOLUME).is_ok());
+        for epoch in [Epoch::ZERO, catalogue.volume(VOLUME).unwrap().epoch] {
+            assert!(!is_revoked(&catalogue, VOLUME, epoch, copy(1).node));
         }
     }
 
