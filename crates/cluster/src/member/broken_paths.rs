@@ -11,6 +11,8 @@ use tokio::task::JoinSet;
 
 /// The timeout for a test of a node's paths, which takes three seconds if one of them fails.
 const TEST_MAX: Duration = Duration::from_secs(4);
+/// The test results that rule out a move: the target reaches no quorum, and the engine's node does.
+const ONLY_ENGINE_REACHES: [Option<bool>; 2] = [Some(false), Some(true)];
 
 /// The paths with a lasting fault, each from one node to another.
 #[derive(Default)]
@@ -82,10 +84,11 @@ impl Cluster {
     pub async fn move_loses_quorum(&self, volume: VolumeId, to: NodeId) -> bool {
         let catalogue = self.catalogue();
         let Some(at) = catalogue.volume(volume).and_then(|it| it.attached) else { return false };
-        if needs_test(&catalogue, to)
-            && Box::pin(self.test_quorum(volume, to)).await == Some(false)
-            && Box::pin(self.test_quorum(volume, at.node)).await == Some(true)
-        {
+        let mut results = Vec::new();
+        while let Some(node) = next_test(&catalogue, (at.node, to), &results) {
+            results.push(Box::pin(self.test_quorum(volume, node)).await);
+        }
+        if results == ONLY_ENGINE_REACHES {
             return true;
         }
         // A probe fails at both ends of a link, so the engine's own faults do not show that it has stopped.
@@ -94,9 +97,41 @@ impl Cluster {
     }
 }
 
+/// The node whose paths are tested next, given the `results` so far.
+fn next_test(
+    catalogue: &Catalogue,
+    (from, to): (NodeId, NodeId),
+    results: &[Option<bool>],
+) -> Option<NodeId> {
+    match results {
+        [] => needs_test(catalogue, to).then_some(to),
+        [Some(false)] => Some(from),
+        _ => None,
+    }
+}
+
 /// An idle compute node sends no regular probes, so it may not know its broken paths. A restricted
 /// node answers no queries, and the catalogue gives it no engine.
 fn needs_test(catalogue: &Catalogue, node: NodeId) -> bool {
     catalogue.node(node).is_some_and(|it| catalogue.is_idle(it) && !it.is_restricted())
         && catalogue.feature_level() >= FeatureLevel::V8
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_engine_is_tested_only_after_the_target_has_failed() {
+        let (catalogue, from, to) = (Catalogue::default(), NodeId::random(), NodeId::random());
+        for (results, next) in [
+            (&[][..], None),
+            (&[None], None),
+            (&[Some(true)], None),
+            (&[Some(false)], Some(from)),
+            (&ONLY_ENGINE_REACHES, None),
+        ] {
+            assert_eq!(next_test(&catalogue, (from, to), results), next, "{results:?}");
+        }
+    }
 }

@@ -106,8 +106,7 @@ impl Cluster {
     ) -> Option<bool> {
         let state = || self.surviving_state(voter.node, stripe.id, voter.replica);
         let before = state().await.ok()?;
-        // A replica that has missed an epoch may know a commit LSN, but hold other records below it.
-        if before.last.epoch < self.catalogue().bounds(stripe).commit.0 {
+        if plan::has_missed_epoch(&self.catalogue(), stripe, before.last.epoch) {
             return Some(false);
         }
         let held = self.replica_snapshots(stripe.id, voter).await.ok()?;

@@ -120,6 +120,11 @@ pub(super) fn lost_commits(catalogue: &Catalogue, own: &Catalogue, node: NodeId)
     changes.into_iter().map(Command::Progress).collect()
 }
 
+/// A replica that has missed an epoch may know a commit LSN, but hold other records below it.
+pub(super) fn has_missed_epoch(catalogue: &Catalogue, stripe: StripeRef<'_>, last: Epoch) -> bool {
+    last < catalogue.bounds(stripe).commit.0
+}
+
 /// Whether a replica that has `held` these snapshots in `state` lacks one that it must have taken.
 pub(super) fn lacks_listed_snapshot(
     catalogue: &Catalogue,

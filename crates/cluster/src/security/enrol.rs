@@ -265,6 +265,20 @@ fn is_rotating(security: &Security) -> bool {
     security.cluster.catalogue().trust_store().next_authority().is_some()
 }
 
+/// Refuses an applicant that would take over the attachments of a running restricted node with its name.
+fn check_stopped(name: &str, silent_ms: Option<u64>) -> Result<(), AdmissionReply> {
+    let running = || AdmissionReply::Later(format!("the restricted node {name} is running"));
+    if silent_ms.is_none_or(|it| it < SILENT_MS) { Err(running()) } else { Ok(()) }
+}
+
+/// The reply to a failed enrolment. A rejection is final unless a key rotation may have caused it.
+fn refusal(error: ProposeError, is_rotating: bool) -> AdmissionReply {
+    match error {
+        ProposeError::Rejected(cause) if !is_rotating => AdmissionReply::No(cause.to_string()),
+        error => AdmissionReply::Later(error.to_string()),
+    }
+}
+
 async fn admit(
     security: &Security,
     key: Fingerprint,
@@ -274,12 +288,9 @@ async fn admit(
     let catalogue = security.cluster.catalogue();
     let event = check_applicant(security, &catalogue, (key, from), applicant.clone())?;
     let Applicant { node, name, address, is_compute, .. } = applicant;
-    // The applicant would take over the attachments of a restricted node with its name.
     if let Some(old) = catalogue.node_by_name(&name).filter(|it| it.is_restricted()) {
         let presence = security.cluster.meta.presence(REPORT_MAX).await;
-        if presence.get(&old.id).is_none_or(|it| it.silent_ms < SILENT_MS) {
-            return Err(AdmissionReply::Later(format!("the restricted node {name} is running")));
-        }
+        check_stopped(&name, presence.get(&old.id).map(|it| it.silent_ms))?;
     }
     let mut entry = security.audit.begun(event).await;
     // The node supplies these fields when it registers.
@@ -294,11 +305,20 @@ async fn admit(
     entry.outcome =
         enrolled.as_ref().map_or_else(|error| format!("failed: {error}"), |_| "done".to_owned());
     security.audit.ended(entry).await;
-    match enrolled {
-        Ok(_) => follow(security).await.map_err(|error| AdmissionReply::Later(error.to_string())),
-        Err(ProposeError::Rejected(cause)) if !is_rotating(security) => {
-            Err(AdmissionReply::No(cause.to_string()))
+    enrolled.map_err(|error| refusal(error, is_rotating(security)))?;
+    follow(security).await.map_err(|error| AdmissionReply::Later(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_silent_restricted_node_gives_up_its_name() {
+        for (silent_ms, is_free) in
+            [(None, false), (Some(SILENT_MS - 1), false), (Some(SILENT_MS), true)]
+        {
+            assert_eq!(check_stopped("a", silent_ms).is_ok(), is_free, "{silent_ms:?}");
         }
-        Err(error) => Err(AdmissionReply::Later(error.to_string())),
     }
 }

@@ -159,13 +159,15 @@ pub async fn wrap_again(
     let owner = key_id(&security.cluster, volume);
     let new = wrap(security, owner, &*unwrap(security, owner, old).await?).await?;
     for &node in nodes {
-        if let Err(cause) = can_unwrap(&security.cluster, node, volume, &new).await
-            && can_unwrap(&security.cluster, node, volume, old).await.is_ok()
-        {
-            return Err(RewrapError::NodeWouldLoseKey(cause));
-        }
+        let Err(cause) = can_unwrap(&security.cluster, node, volume, &new).await else { continue };
+        check_loss(can_unwrap(&security.cluster, node, volume, old).await.is_ok(), cause)?;
     }
     Ok(new)
+}
+
+/// Judges a node that cannot unwrap the new result. It loses nothing unless it has the old key.
+fn check_loss(has_old_key: bool, cause: KeyUnavailable) -> Result<(), RewrapError> {
+    if has_old_key { Err(RewrapError::NodeWouldLoseKey(cause)) } else { Ok(()) }
 }
 
 /// Stores the result of [`wrap_again`] for a volume.
