@@ -139,9 +139,8 @@ async fn through_others(identity: &Identity, key: &RestrictedKey, address: &str)
 
 /// Asks the node at `via` for a tunnel, with the key that it lists.
 async fn open(identity: &Identity, via: String, request: &Request) -> Option<(String, Stream)> {
-    let keys: Vec<RestrictedKey> = identity.keys.candidates().cloned().collect();
-    for key in keys {
-        let mut stream = dial_small(&via, &key, identity.contacts.authority).await.ok()?;
+    for key in identity.keys.candidates() {
+        let mut stream = dial_small(&via, key, identity.contacts.authority).await.ok()?;
         match exchange(&mut stream, &via, request, QUICK_MAX).await {
             Ok(Reply::Done) => return Some((via, stream)),
             Err(error) if error.code == ErrorCode::Unauthorized => {}

@@ -89,12 +89,9 @@ impl Identity {
             return Ok(stored);
         }
         let keys = RestrictedKeys::generate().map_err(|error| unusable(&error.0))?;
-        let token = token(config).ok_or_else(|| {
-            unusable(
-                "it has no key, and --join-token-file has no token; create one with `holdfast token \
-                 create --role restricted --node NAME`",
-            )
-        })?;
+        let no_token = "it has no key, and --join-token-file has no token; create one with \
+                        `holdfast token create --role restricted --node NAME`";
+        let token = token(config).ok_or_else(|| unusable(no_token))?;
         let contacts =
             Contacts { authority: token.authority(), generation: 0, addresses: Vec::new() };
         Ok(Self { version: VERSION, keys, contacts, known_token: token.fingerprint() })

@@ -86,11 +86,6 @@ async fn route(client: &mut Stream, uplink: &Uplink) -> io::Result<Upstream> {
         client.read_exact(&mut data).await?;
         let request =
             [&magic.to_be_bytes()[..], &code.to_be_bytes(), &bytes.to_be_bytes(), &data].concat();
-        let raises_mode = matches!(
-            (mode, code),
-            (None, option::STRUCTURED_REPLY)
-                | (None | Some(option::STRUCTURED_REPLY), option::EXTENDED_HEADERS)
-        );
         let export = named(code, &data);
         if let Some(export) = export.filter(|_| refusal.is_none()) {
             match open(uplink, export).await {
@@ -105,27 +100,40 @@ async fn route(client: &mut Stream, uplink: &Uplink) -> io::Result<Upstream> {
                 Err(error) => refusal = Some(error),
             }
         }
-        let answer = match export.and(refusal.as_ref()) {
-            // These options have no error reply.
-            _ if matches!(code, option::ABORT | option::EXPORT_NAME) => {
-                return Err(io::ErrorKind::ConnectionAborted.into());
-            }
-            // A device gives up only after this type of reply.
-            Some(error) if error.reason == Reason::OtherAttachment => {
-                reply(code, option_reply::ERR_UNKNOWN, &error.to_string())
-            }
-            Some(error) => reply(code, option_reply::ERR_POLICY, &error.to_string()),
-            None if raises_mode && data.is_empty() => {
-                let ack = reply(code, option_reply::ACK, "");
-                mode = Some(code);
-                requests.extend(request);
-                replies.extend_from_slice(&ack);
-                ack
-            }
-            None => reply(code, option_reply::ERR_UNSUP, "a restricted node lacks this option"),
-        };
+        let is_agreed = raises_mode(mode, code) && data.is_empty();
+        let answer = answer(code, export.and(refusal.as_ref()), is_agreed)?;
+        if is_agreed {
+            mode = Some(code);
+            requests.extend(request);
+            replies.extend_from_slice(&answer);
+        }
         client.write_all(&answer).await?;
     }
+}
+
+/// Whether the option `code` asks for a richer form of replies than the agreed `mode`.
+fn raises_mode(mode: Option<u32>, code: u32) -> bool {
+    match mode {
+        None => matches!(code, option::STRUCTURED_REPLY | option::EXTENDED_HEADERS),
+        Some(mode) => (mode, code) == (option::STRUCTURED_REPLY, option::EXTENDED_HEADERS),
+    }
+}
+
+/// The reply to an option that does not reach an engine. An error ends the connection.
+fn answer(code: u32, refusal: Option<&ErrorBody>, is_agreed: bool) -> io::Result<Vec<u8>> {
+    Ok(match refusal {
+        // These options have no error reply.
+        _ if matches!(code, option::ABORT | option::EXPORT_NAME) => {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        // A device gives up only after this type of reply.
+        Some(error) if error.reason == Reason::OtherAttachment => {
+            reply(code, option_reply::ERR_UNKNOWN, &error.to_string())
+        }
+        Some(error) => reply(code, option_reply::ERR_POLICY, &error.to_string()),
+        None if is_agreed => reply(code, option_reply::ACK, ""),
+        None => reply(code, option_reply::ERR_UNSUP, "a restricted node lacks this option"),
+    })
 }
 
 async fn open(uplink: &Uplink, export: &str) -> Result<Upstream, ErrorBody> {
@@ -139,4 +147,25 @@ async fn open(uplink: &Uplink, export: &str) -> Result<Upstream, ErrorBody> {
 fn reply(option: u32, kind: u32, text: &str) -> Vec<u8> {
     let fields = [option, kind, text.len() as u32].map(u32::to_be_bytes);
     [&OPTION_REPLY_MAGIC.to_be_bytes()[..], fields.as_flattened(), text.as_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_has_the_reply_type_of_its_reason() {
+        let refused = ErrorBody::new(ErrorCode::Conflict, "refused", "");
+        let replaced = refused.clone().because(Reason::OtherAttachment);
+        for (code, refusal, is_agreed, kind) in [
+            (option::GO, Some(&replaced), false, Some(option_reply::ERR_UNKNOWN)),
+            (option::GO, Some(&refused), false, Some(option_reply::ERR_POLICY)),
+            (option::EXPORT_NAME, Some(&refused), false, None),
+            (option::STRUCTURED_REPLY, None, true, Some(option_reply::ACK)),
+            (option::STRUCTURED_REPLY, None, false, Some(option_reply::ERR_UNSUP)),
+        ] {
+            let given = answer(code, refusal, is_agreed).ok().map(|it| it[12..16].to_vec());
+            assert_eq!(given, kind.map(|it| it.to_be_bytes().to_vec()), "option {code}");
+        }
+    }
 }
