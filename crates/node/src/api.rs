@@ -27,13 +27,10 @@ use holdfast_api::{
         Status, Version, VolumeDefaults, WrappingKeys,
     },
 };
-use holdfast_cluster::{
-    Cluster, PROPOSE_MAX, api::errors, security::wrapping_keys, uri::TlsPolicy,
-};
+use holdfast_cluster::{Cluster, PROPOSE_MAX, security::wrapping_keys, uri::TlsPolicy};
 use holdfast_health::{HealthContext, events, metrics::Detail, view::ClusterView};
 use holdfast_io::net::Address;
 use holdfast_local::catalogue_backups;
-use holdfast_meta::Command;
 use holdfast_protect::backups::Backups;
 use holdfast_volumes::{capacity, defaults, placement_rules};
 use std::sync::Arc;
@@ -82,10 +79,6 @@ impl ApiService {
         let volume = ClusterView::volume(&self.health, name).await?;
         Ok(Changed { volume, notice, missing_settings: None })
     }
-}
-
-async fn propose(cluster: &Cluster, command: Command) -> ApiResult<()> {
-    cluster.propose(command).await.map(drop).map_err(|error| errors::refused(cluster, error))
 }
 
 #[deny(clippy::missing_trait_methods)]

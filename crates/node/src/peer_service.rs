@@ -71,14 +71,8 @@ impl PeerHandler for NodePeerHandler {
         from: RelayOrigin,
         stripe: StripeId,
     ) -> BoxFuture<'_, ()> {
-        let (context, connections) = (&self.context, &self.acceptor.control.connections);
-        Box::pin(relay::admit(
-            &context.cluster,
-            &context.exports,
-            connections,
-            stream,
-            from,
-            stripe,
-        ))
+        let (cluster, exports) = (&self.context.cluster, &self.context.exports);
+        let connections = &self.acceptor.control.connections;
+        Box::pin(relay::admit(cluster, exports, connections, stream, from, stripe))
     }
 }

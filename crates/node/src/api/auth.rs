@@ -214,9 +214,8 @@ pub(super) fn require_secure(generation: u64) -> ApiResult<u64> {
 /// Brings the local catalogue and key store up to date, and returns the cluster's key generation.
 pub(super) async fn generation(context: &NodeContext) -> ApiResult<u64> {
     errors::catch_up(&context.cluster).await?;
-    security::follow(&context.security)
-        .await
-        .map_err(|cause| ErrorBody::new(ErrorCode::Unavailable, cause.to_string(), ""))?;
+    let followed = security::follow(&context.security).await;
+    followed.map_err(|cause| ErrorBody::new(ErrorCode::Unavailable, cause.to_string(), ""))?;
     Ok(context.cluster.catalogue().trust_store().generation())
 }
 

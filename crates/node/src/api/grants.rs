@@ -2,7 +2,7 @@
 
 mod plan;
 
-use super::{auth, propose};
+use super::auth;
 use crate::context::NodeContext;
 use holdfast_api::{
     GrantKind,
@@ -35,10 +35,8 @@ pub(super) fn role(right: &Right) -> Option<Role> {
 
 /// Returns `None` for a deleted volume, because another volume may have taken its name.
 pub(super) fn volume_name(catalogue: &Catalogue, volume: VolumeId) -> Option<String> {
-    catalogue
-        .volume(volume)
-        .filter(|it| it.phase == LifecyclePhase::Active && !it.is_retained())
-        .map(|it| it.name.to_string())
+    let volume = catalogue.volume(volume).filter(|it| !it.is_retained())?;
+    (volume.phase == LifecyclePhase::Active).then(|| volume.name.to_string())
 }
 
 fn to_api(cluster: &Cluster, name: &str, grant: &Grant) -> GrantStatus {
@@ -90,7 +88,7 @@ async fn validity_s(context: &NodeContext, name: &str, lasts_s: u64) -> (u64, u6
 
 /// Commits a change, and waits until every reachable node enforces it.
 async fn change(context: &NodeContext, change: SecurityChange) -> ApiResult<()> {
-    propose(&context.cluster, Command::Security(change)).await?;
+    errors::propose(&context.cluster, Command::Security(change)).await?;
     security::propagate(&context.security).await;
     Ok(())
 }

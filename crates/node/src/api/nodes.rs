@@ -2,7 +2,6 @@
 
 pub(super) mod plan;
 
-use super::propose;
 use crate::context::NodeContext;
 use holdfast_api::types::{ApiResult, ErrorBody, ErrorCode, JoinCluster, NodeDuty};
 use holdfast_cluster::{
@@ -66,7 +65,7 @@ async fn apply(context: &NodeContext, steps: Vec<Step>) -> ApiResult<()> {
                 removed.map_err(|error| errors::refused(cluster, error))?;
             }
             Step::RevokeToken(name) => {
-                propose(cluster, Command::Security(SecurityChange::Revoke(name))).await?;
+                errors::propose(cluster, Command::Security(SecurityChange::Revoke(name))).await?;
             }
             Step::RevokeKey(node) => {
                 key_rotation::revoke_node_key(security, node).await.map_err(|cause| {
@@ -89,7 +88,8 @@ pub(super) async fn forget_node(cluster: &Cluster, name: &str) -> ApiResult<()> 
     }
     let node = errors::node(cluster, Some(name))?;
     let is_running = node == cluster.me.id || cluster.summary(node).await.is_ok();
-    propose(cluster, plan::forget(node, name, is_running).map_err(Refusal::into_error)?).await
+    let forget = plan::forget(node, name, is_running).map_err(Refusal::into_error)?;
+    errors::propose(cluster, forget).await.map(drop)
 }
 
 /// Cordons, drains or uncordons a node, which is given by name or id.
@@ -105,6 +105,6 @@ pub(super) async fn set_scheduling_state(
         NodeDuty::Cordoned => SchedulingState::Cordoned,
         NodeDuty::Draining => SchedulingState::Draining,
     };
-    propose(cluster, Command::SetSchedulingState { node, state }).await?;
+    errors::propose(cluster, Command::SetSchedulingState { node, state }).await?;
     Ok(node)
 }

@@ -1,9 +1,6 @@
 //! Places the engines of restricted nodes, and carries out their authorized requests (ADR 0115).
 
-use super::{
-    nodes::plan::{self, NameHolder, Refusal},
-    propose,
-};
+use super::nodes::plan::{self, NameHolder, Refusal};
 use crate::context::NodeContext;
 use holdfast_api::{
     AuditEvent,
@@ -39,7 +36,7 @@ pub(crate) async fn answer(
             let event = event(format!("token {grant}"), format!("join as restricted node {name}"));
             let (id, token) = (NodeId::random(), token.fingerprint());
             let join = ComputeChange::Restrict { id, name, key, token };
-            audited(context, event, propose(cluster, Command::Compute(join))).await
+            audited(context, event, errors::propose(cluster, Command::Compute(join))).await
         }
         (Request::Renew(request), Permit::Member(node)) => {
             let certificate = certify(context, catalogue, node.id, &request)?;
@@ -48,7 +45,7 @@ pub(crate) async fn answer(
                 let event =
                     event(format!("node {}", node.name), format!("renew key {key} as {to}"));
                 let rekey = ComputeChange::Rekey { node: node.id, from: key, to };
-                audited(context, event, propose(cluster, Command::Compute(rekey))).await?;
+                audited(context, event, errors::propose(cluster, Command::Compute(rekey))).await?;
             }
             Ok(Reply::Certificate(certificate))
         }
@@ -74,8 +71,7 @@ pub(crate) async fn answer(
             let name = volume.name.as_str();
             let what = format!("record the journal replay of volume {name}");
             let event = event(format!("node {}", node.name), what);
-            let change = async { settings::change(cluster, name, &expect, &patch).await.map(drop) };
-            audited(context, event, change).await
+            audited(context, event, settings::change(cluster, name, &expect, &patch)).await
         }
         (Request::Open { volume: name, .. }, Permit::Holder(_, volume)) => {
             let engine = engine(catalogue, volume).ok_or_else(|| errors::no_volume(&name))?;
@@ -144,13 +140,13 @@ fn replay_record(
     Ok((expect, VolumePatch { labels, ..VolumePatch::default() }))
 }
 
-async fn audited(
+async fn audited<T>(
     context: &NodeContext,
     event: AuditEvent,
-    change: impl Future<Output = ApiResult<()>>,
+    change: impl Future<Output = ApiResult<T>>,
 ) -> ApiResult<Reply> {
     let mut entry = context.security.audit.begun(event).await;
-    let outcome = change.await;
+    let outcome = change.await.map(drop);
     entry.outcome = match &outcome {
         Ok(()) => "done".to_owned(),
         Err(error) => format!("failed: {}", error.message),

@@ -1,6 +1,6 @@
 //! Serves one connection of a restricted node (ADR 0115).
 
-use super::NodePeerHandler;
+use super::{NodeContext, NodePeerHandler};
 use crate::api::restricted::{answer, leader};
 use holdfast_api::{
     AuditEvent,
@@ -57,17 +57,10 @@ pub(super) async fn serve(
         let (catalogue, now_s) = (cluster.catalogue(), cluster.clock.read().reached_s());
         let permit = match authorize(&catalogue, key, request.needs(), now_s) {
             Ok(permit) => permit,
-            // Every renewal ends a series of reports in this way, so the refusal is not audited.
-            Err(error) if watched.is_some() && matches!(request, Request::Report { .. }) => {
-                return send(&mut stream, &Reply::Refused(error)).await;
-            }
             Err(error) => {
-                let node = catalogue.restricted_node(key);
-                let who =
-                    node.map_or_else(|| "anybody".to_owned(), |it| format!("node {}", it.name));
-                let event =
-                    AuditEvent { who, from: from.to_string(), what: format!("{request:?}") };
-                security.audit.refused(event, &error.message);
+                if let Some(event) = refusal_event(&catalogue, (key, from), &request, watched) {
+                    security.audit.refused(event, &error.message);
+                }
                 return send(&mut stream, &Reply::Refused(error)).await;
             }
         };
@@ -80,7 +73,7 @@ pub(super) async fn serve(
             let node = node.id;
             // The connection lasts, and must not keep an old catalogue in memory.
             drop(catalogue);
-            return Box::pin(echo(handler, stream, node, from)).await;
+            return Box::pin(echo(context, stream, node, from)).await;
         }
         if let Err(error) = admit(cluster, &request, permit, from, &mut unlisted) {
             return send(&mut stream, &Reply::Refused(error)).await;
@@ -108,6 +101,24 @@ pub(super) async fn serve(
             _ => return Ok(()),
         }
     }
+}
+
+/// The audit event for an unauthorized request on a connection that has been `watched` so far.
+fn refusal_event(
+    catalogue: &Catalogue,
+    (key, from): (Fingerprint, SocketAddr),
+    request: &Request,
+    watched: Option<Basis>,
+) -> Option<AuditEvent> {
+    // Every renewal ends a series of reports with a refusal, which is therefore not audited.
+    let ends_reports = watched.is_some() && matches!(request, Request::Report { .. });
+    let node = catalogue.restricted_node(key);
+    let who = node.map_or_else(|| "anybody".to_owned(), |it| format!("node {}", it.name));
+    (!ends_reports).then(|| AuditEvent {
+        who,
+        from: from.to_string(),
+        what: format!("{request:?}"),
+    })
 }
 
 /// What must stay true in the catalogue for the connection of this request to stay open.
@@ -188,13 +199,13 @@ fn admit(
 
 /// Echoes probes. They also tell the node of an engine which process is running.
 async fn echo(
-    handler: &NodePeerHandler,
+    context: &NodeContext,
     mut stream: Stream,
     node: NodeId,
     from: SocketAddr,
 ) -> io::Result<()> {
     send(&mut stream, &Reply::Done).await?;
-    let (context, mut unlisted) = (&handler.context, Some(stream.cutter()));
+    let (cluster, mut unlisted) = (&context.cluster, Some(stream.cutter()));
     loop {
         let mut id = None;
         for bytes in PROBE_BYTES {
@@ -204,10 +215,8 @@ async fn echo(
             id = id.or(padding.first_chunk().copied().map(ProcessId));
         }
         let sender = (Process { id: id.unwrap_or_default(), standing: Standing::Unused }, from);
-        if context.cluster.restricted_processes.admit(node, sender, &mut unlisted)
-            == Verdict::Served
-        {
-            context.health.diagnostics.restricted_users.record_probe(&context.cluster, node);
+        if cluster.restricted_processes.admit(node, sender, &mut unlisted) == Verdict::Served {
+            context.health.diagnostics.restricted_users.record_probe(cluster, node);
         }
     }
 }

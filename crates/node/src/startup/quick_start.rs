@@ -14,11 +14,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Refuses a volume that exists with another geometry.
 pub(crate) fn check(catalogue: &Catalogue, wanted: Option<&VolumeConfig>) -> Result<(), NodeError> {
-    let Some((wanted, held)) =
-        wanted.and_then(|wanted| Some((wanted, catalogue.by_name(&wanted.name)?)))
-    else {
-        return Ok(());
-    };
+    let Some(wanted) = wanted else { return Ok(()) };
+    let Some(held) = catalogue.by_name(&wanted.name) else { return Ok(()) };
     let same = wanted.size_bytes.is_none_or(|size| size == held.size_bytes)
         && wanted.logical_block_bytes.is_none_or(|block| block == held.logical_block_bytes);
     if same {

@@ -105,13 +105,9 @@ fn nvme_paths<'a>(
         [&node.peer, &node.api].into_iter().any(|it| split(it).is_some_and(|(own, _)| own == host))
     };
     let subsystem = volume.attached.iter().filter_map(|it| it.nvme.as_ref());
-    subsystem
-        .flat_map(|it| &it.paths)
-        .filter(|path| {
-            is_at(me, &path.host) || !status.nodes.iter().any(|it| is_at(it, &path.host))
-        })
-        .map(|path| (path.host.as_str(), path.port))
-        .collect()
+    let may_be_here = |host| is_at(me, host) || !status.nodes.iter().any(|it| is_at(it, host));
+    let paths = subsystem.flat_map(|it| &it.paths).map(|path| (path.host.as_str(), path.port));
+    paths.filter(|path| may_be_here(path.0)).collect()
 }
 
 fn advertised_port(listen: Option<SocketAddr>, advertise: Option<&str>) -> Option<u16> {

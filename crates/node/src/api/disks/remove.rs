@@ -4,7 +4,7 @@ use super::{
     lists,
     plan::{self, Owner, Removal},
 };
-use crate::{api::propose, context::NodeContext};
+use crate::context::NodeContext;
 use holdfast_api::types::{ApiResult, ErrorBody, ErrorCode};
 use holdfast_cluster::{
     Cluster, PROPOSE_MAX, api::errors, hung::hung_drives, name_of, peer::PeerQuery,
@@ -94,7 +94,7 @@ async fn unregister_and_close(context: &NodeContext, drive: &Drive) -> ApiResult
 }
 
 async fn unregister(cluster: &Cluster, drive: &Drive) -> ApiResult<()> {
-    propose(cluster, Command::RemoveDisk { drive: drive.id }).await
+    errors::propose(cluster, Command::RemoveDisk { drive: drive.id }).await.map(drop)
 }
 
 pub(super) fn shard_gone(error: ShardGone) -> ErrorBody {

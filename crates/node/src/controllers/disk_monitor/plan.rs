@@ -53,10 +53,8 @@ pub(super) fn is_dispensable(
         };
         copy.disk.drive() != drive && reports.get(&copy.node).is_some_and(holds)
     };
-    let sets = drive
-        .parts()
-        .flat_map(|part| catalogue.stripes_on_disk(part))
-        .map(|stripe| &stripe.get().set.members);
+    let stripes = drive.parts().flat_map(|part| catalogue.stripes_on_disk(part));
+    let sets = stripes.map(|stripe| &stripe.get().set.members);
     let mut sets =
         sets.filter(|voters| voters.iter().any(|copy| copy.disk.drive() == drive)).peekable();
     sets.peek().is_some()
