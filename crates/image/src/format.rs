@@ -110,10 +110,8 @@ impl Name {
         let compression = extensions.last().and_then(|last| named(Compression::NAMES, last));
         extensions.pop_if(|_| compression.is_some());
         let extension = extensions.pop().unwrap_or_default().to_owned();
-        Self {
-            states: Encoding { format: named(Format::NAMES, &extension), compression },
-            extension,
-        }
+        let format = named(Format::NAMES, &extension);
+        Self { states: Encoding { format, compression }, extension }
     }
 
     pub(crate) fn is_unsupported(&self) -> bool {

@@ -5,7 +5,8 @@ use crate::{
     compression::Reader,
     file::{SECTOR, append_sparse, length, open_device, read_chunk, scratch_dir},
     format::Name,
-    qemu_img, raw, refuse,
+    qemu_img::{self, REPAIR},
+    raw, refuse, refuse_if,
     signature::{Kind, LUKS},
     structure,
 };
@@ -141,10 +142,8 @@ impl Input {
         let file = match file {
             Some(file) => file,
             None if !needs_footer && format(&[])? == Format::Raw && may_stream => {
-                return Ok(Contents::Stream(RawStream::new(
-                    reader,
-                    (!is_verbatim).then_some(head),
-                )));
+                let head = (!is_verbatim).then_some(head);
+                return Ok(Contents::Stream(RawStream::new(reader, head)));
             }
             None => stage(reader, progress)?,
         };
@@ -158,9 +157,7 @@ impl Input {
             }
             _ => check_container(&file, format, expected.is_none())?,
         };
-        if size_bytes == 0 {
-            return refuse("it is empty");
-        }
+        refuse_if(size_bytes == 0, "it is empty")?;
         let warning = doubt.map(str::to_owned).or(warning);
         Ok(Contents::File(Checked { file, format, size_bytes, warning }))
     }
@@ -202,14 +199,12 @@ fn raw_despite_appearance(
 fn open_source(path: &Path) -> io::Result<(File, Name)> {
     let stdin = Path::new("/dev/stdin");
     if path == "-" || path == stdin {
-        if io::stdin().is_terminal() {
-            return refuse("standard input is a terminal; pipe the image into the command");
-        }
+        let is_terminal = io::stdin().is_terminal();
+        refuse_if(is_terminal, "standard input is a terminal; pipe the image into the command")?;
         return Ok((io::stdin().as_fd().try_clone_to_owned()?.into(), Name::of(stdin)));
     }
-    if !path.exists() && path.to_string_lossy().contains("://") {
-        return refuse("it is a URL; pipe `curl -fL URL` into the command, and import `-`");
-    }
+    let is_url = !path.exists() && path.to_string_lossy().contains("://");
+    refuse_if(is_url, "it is a URL; pipe `curl -fL URL` into the command, and import `-`")?;
     match fs::metadata(path)?.file_type() {
         kind if kind.is_block_device() => Ok((open_device(path, false)?, Name::default())),
         kind if kind.is_file() || kind.is_fifo() => Ok((File::open(path)?, Name::of(path))),
@@ -246,10 +241,7 @@ fn check_container(
     }
     let leaks = format!("{} clusters that no table refers to", report.leaks);
     if report.leaks > 0 && layout.has_blank_table {
-        return refuse(format!(
-            "it is damaged: it has a blank table and {leaks}; {}",
-            qemu_img::REPAIR
-        ));
+        return refuse(format!("it is damaged: it has a blank table and {leaks}; {REPAIR}"));
     }
     let warning =
         format!("the image has {leaks}; a crash causes this harmlessly, but so can damage");

@@ -30,3 +30,7 @@ pub use raw::RawStream;
 fn refuse<T>(cause: impl Into<String>) -> std::io::Result<T> {
     Err(std::io::Error::other(cause.into()))
 }
+
+fn refuse_if(is_refused: bool, cause: impl std::fmt::Display) -> std::io::Result<()> {
+    if is_refused { refuse(cause.to_string()) } else { Ok(()) }
+}

@@ -5,7 +5,7 @@ use crate::{
     compression::Encoder,
     file::{ZEROES, append_sparse, length, open_device, scratch_dir},
     format::Name,
-    qemu_img, refuse,
+    qemu_img, refuse, refuse_if,
 };
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use std::{
@@ -74,9 +74,8 @@ impl Output {
         let exists = fs::symlink_metadata(path).is_ok();
         let (file, destination) = match fs::metadata(path).map(|it| it.file_type()) {
             Ok(_) if path.is_symlink() && id(path) == id(stdout) => {
-                if io::stdout().is_terminal() {
-                    return refuse("standard output is a terminal; redirect it, or name a file");
-                }
+                let cause = "standard output is a terminal; redirect it, or name a file";
+                refuse_if(io::stdout().is_terminal(), cause)?;
                 (io::stdout().as_fd().try_clone_to_owned()?.into(), Destination::Stdout)
             }
             Ok(kind) if kind.is_fifo() => {
@@ -90,9 +89,11 @@ impl Output {
                 return refuse("it exists; pass --overwrite to replace its contents");
             }
             Ok(kind) if kind.is_block_device() => {
-                if (format, compression) != (Format::Raw, Compression::None) {
-                    return refuse("a block device takes only the raw format, without compression");
-                }
+                let is_raw = (format, compression) == (Format::Raw, Compression::None);
+                refuse_if(
+                    !is_raw,
+                    "a block device takes only the raw format, without compression",
+                )?;
                 (open_device(path, true)?, Destination::Device)
             }
             _ => {
@@ -112,15 +113,10 @@ impl Output {
 
     /// Fails if the destination is a block device that is smaller than `size_bytes`.
     pub fn check_capacity(&self, size_bytes: u64) -> io::Result<()> {
-        match matches!(self.destination, Destination::Device)
-            .then(|| length(&self.file))
-            .transpose()?
-        {
-            Some(available) if available < size_bytes => {
-                refuse(format!("the device has {available} bytes, and needs {size_bytes}"))
-            }
-            _ => Ok(()),
-        }
+        let Destination::Device = self.destination else { return Ok(()) };
+        let available = length(&self.file)?;
+        let cause = format!("the device has {available} bytes, and needs {size_bytes}");
+        refuse_if(available < size_bytes, cause)
     }
 
     /// The destination itself, if the image can be written to it in any order.
@@ -137,10 +133,8 @@ impl Output {
         }
         let dir = scratch_dir();
         tempfile::tempfile_in(&dir).or_else(|error| {
-            refuse(format!(
-                "cannot create a temporary file in {}: {error}; set TMPDIR",
-                dir.display()
-            ))
+            let dir = dir.display();
+            refuse(format!("cannot create a temporary file in {dir}: {error}; set TMPDIR"))
         })
     }
 
@@ -243,10 +237,8 @@ impl Writer {
             return append_sparse(&self.file, offset, data);
         };
         for start in gap.step_by(ZEROES.len()) {
-            encoder.write(
-                &ZEROES[..(offset - start).min(ZEROES.len() as u64) as usize],
-                &mut self.file,
-            )?;
+            let bytes = (offset - start).min(ZEROES.len() as u64) as usize;
+            encoder.write(&ZEROES[..bytes], &mut self.file)?;
         }
         encoder.write(data, &mut self.file)
     }

@@ -40,10 +40,8 @@ pub fn failure(status: ExitStatus, stderr: &[u8]) -> io::Error {
     let lines = stderr.lines().take(2).map(|line| {
         line.rsplit_once("}': ").map_or(line.trim_start_matches("qemu-img: "), |(_, cause)| cause)
     });
-    io::Error::other(format!(
-        "{PROGRAM} failed ({status}): {}",
-        lines.collect::<Vec<_>>().join("; ")
-    ))
+    let cause = lines.collect::<Vec<_>>().join("; ");
+    io::Error::other(format!("{PROGRAM} failed ({status}): {cause}"))
 }
 
 /// The argument with which the program reads `image` from its standard input.
@@ -95,10 +93,8 @@ pub(crate) fn inspect(image: &File, format: Format) -> io::Result<Report> {
         command.args([verb, "--output=json", &source(image, format)?]).stdin(image.try_clone()?);
         let output = command.output().map_err(cannot_run)?;
         if !output.status.code().is_some_and(|code| good.contains(&code)) {
-            return refuse(format!(
-                "{problem}: {}; {remedy}",
-                failure(output.status, &output.stderr)
-            ));
+            let failure = failure(output.status, &output.stderr);
+            return refuse(format!("{problem}: {failure}; {remedy}"));
         }
         Ok(serde_json::from_slice::<Value>(&output.stdout).unwrap_or_default())
     };

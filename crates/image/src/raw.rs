@@ -5,23 +5,20 @@ use crate::{
     compression::Reader,
     file::{Fields as _, SECTOR, read_chunk},
     input::{VERBATIM, identify},
-    refuse,
+    refuse_if,
     signature::Kind,
 };
 use std::io;
 
 /// Fails if the image is shorter than its partition table or file system.
 pub(crate) fn check(head: &[u8], length: u64) -> io::Result<()> {
-    match stated_size(head) {
-        Some((what, units, unit_bytes)) if units.saturating_mul(unit_bytes) > length => {
-            refuse(format!(
-                "it is truncated: it has {length} bytes, but its {what} needs {}; download or copy \
-                 it again, {VERBATIM}",
-                units.saturating_mul(unit_bytes)
-            ))
-        }
-        _ => Ok(()),
-    }
+    let Some((what, units, unit_bytes)) = stated_size(head) else { return Ok(()) };
+    let needed = units.saturating_mul(unit_bytes);
+    let cause = format!(
+        "it is truncated: it has {length} bytes, but its {what} needs {needed}; download or copy it \
+         again, {VERBATIM}"
+    );
+    refuse_if(needed > length, cause)
 }
 
 /// Whether the data begins with a known partition table or file system.

@@ -8,7 +8,7 @@ mod qcow;
 mod vhd;
 mod vmdk;
 
-use crate::{Format, file::length, refuse};
+use crate::{Format, file::length, refuse, refuse_if};
 use std::{fs::File, io, ops::Range, os::unix::fs::FileExt as _};
 
 /// Bounds the memory for one table. QEMU's limit for qcow2 is 32 MiB.
@@ -96,15 +96,11 @@ impl Layout<'_> {
 }
 
 fn ensure(holds: bool, damage: &str) -> io::Result<()> {
-    if holds {
-        Ok(())
-    } else {
-        refuse(format!("it is damaged: {damage}; download or copy it again"))
-    }
+    refuse_if(!holds, format_args!("it is damaged: {damage}; download or copy it again"))
 }
 
 fn no_backing_file(has_one: bool) -> io::Result<()> {
-    if has_one { refuse(format!("it refers to a backing file, {FLATTEN}")) } else { Ok(()) }
+    refuse_if(has_one, format_args!("it refers to a backing file, {FLATTEN}"))
 }
 
 /// The bytes of block `index` that are inside the disk. A writer may omit the rest.

@@ -3,7 +3,7 @@
 use super::{FLATTEN, Layout, ensure, no_backing_file, used_bytes};
 use crate::{
     file::{Fields as _, SECTOR},
-    refuse,
+    refuse_if,
 };
 use std::io::{self, Read as _};
 
@@ -18,7 +18,7 @@ const COMPRESSED: u64 = 1 << 62;
 const READS_AS_ZERO: u64 = 1;
 
 fn no_encryption(method: u64) -> io::Result<()> {
-    if method == 0 { Ok(()) } else { refuse("it is encrypted; decrypt it with `qemu-img convert`") }
+    refuse_if(method != 0, "it is encrypted; decrypt it with `qemu-img convert`")
 }
 
 /// Checks a qcow2 image. Data clusters may be shared, so their overlaps are left to
@@ -29,9 +29,8 @@ pub(super) fn qcow2(file: &mut Layout<'_>) -> io::Result<()> {
     let features = if version == 2 { 0 } else { header.big(72, 8) };
     no_backing_file(header.big(8, 8) != 0)?;
     no_encryption(header.big(32, 4))?;
-    if features & EXTERNAL_DATA != 0 {
-        return refuse(format!("it refers to an external data file, {FLATTEN}"));
-    }
+    let is_external = features & EXTERNAL_DATA != 0;
+    refuse_if(is_external, format!("it refers to an external data file, {FLATTEN}"))?;
     ensure(features & CORRUPT == 0, "QEMU has marked it as corrupt")?;
     ensure((9..=21).contains(&cluster_bits), "its cluster size is invalid")?;
     let (cluster, width) = (1 << cluster_bits, if features & EXTENDED_L2 == 0 { 8 } else { 16 });
@@ -39,9 +38,8 @@ pub(super) fn qcow2(file: &mut Layout<'_>) -> io::Result<()> {
         file.need(entry.big(0, 8), cluster)?;
     }
     let l1 = file.table(header.big(40, 8), header.big(36, 4) * 8)?;
-    for (table, offset) in
-        (0..).zip(l1.chunks(8).map(|it| it.big(0, 8) & OFFSET)).filter(|it| it.1 != 0)
-    {
+    let offsets = l1.chunks(8).map(|it| it.big(0, 8) & OFFSET);
+    for (table, offset) in (0..).zip(offsets).filter(|it| it.1 != 0) {
         let l2 = file.table(offset, cluster)?;
         for (index, entry) in (table * (cluster / width)..).zip(l2.chunks(width as usize)) {
             let (subclusters, entry) = (entry.big(12, 4), entry.big(0, 8));
