@@ -2,7 +2,7 @@
 
 use super::{
     Sample,
-    tables::{self, Cell, Column, TABLES, VOLUMES},
+    tables::{self, Cell, Column, INITIAL_SORT, Sheet, TABLES, VOLUMES},
 };
 use crate::commands::{counted, explain};
 use holdfast_api::types::{Activity, ActivitySort, Cause, Explanation, HealthSummary};
@@ -64,11 +64,8 @@ struct Overlay {
 
 impl Screen {
     pub(super) fn new((activity, health): Sample) -> Self {
-        let panes = TABLES.each_ref().map(|spec| Pane {
-            sort: spec.sort,
-            is_reversed: false,
-            state: TableState::new().with_selected(0),
-        });
+        let state = TableState::new().with_selected(0);
+        let panes = INITIAL_SORT.map(|sort| Pane { sort, is_reversed: false, state });
         Self { activity, health, error: None, panes, focus: VOLUMES, overlay: None }
     }
 
@@ -103,7 +100,7 @@ impl Screen {
             }
             return None;
         }
-        let (pane, columns) = (&mut self.panes[self.focus], TABLES[self.focus].columns);
+        let (columns, pane) = (self.sheet(self.focus).columns, &mut self.panes[self.focus]);
         let selected = pane.state.selected().unwrap_or(0).saturating_add_signed(lines.into());
         pane.state.select(Some(selected));
         match key.code {
@@ -117,7 +114,7 @@ impl Screen {
             }
             KeyCode::Enter | KeyCode::Char('c') => {
                 let of_volume = key.code == KeyCode::Enter && self.focus == VOLUMES;
-                let row = self.rows(VOLUMES).into_iter().nth(selected).filter(|_| of_volume);
+                let row = self.sheet(VOLUMES).rows.into_iter().nth(selected).filter(|_| of_volume);
                 self.overlay = Some(Overlay::default());
                 return Some(Request::Explain(row.map(|mut row| row.remove(0).text)));
             }
@@ -126,16 +123,16 @@ impl Screen {
         None
     }
 
-    /// A table's rows in order. Figures descend and texts ascend, unless the order is reversed.
-    fn rows(&self, table: usize) -> Vec<Vec<Cell>> {
-        let (spec, pane) = (&TABLES[table], &self.panes[table]);
-        let descends = spec.columns[pane.sort].is_numeric != pane.is_reversed;
-        let mut rows = (spec.rows)(&self.activity);
-        rows.sort_by(|a, b| {
+    /// A table with its rows in order. Figures descend and texts ascend, unless the order is
+    /// reversed.
+    fn sheet(&self, table: usize) -> Sheet {
+        let (mut sheet, pane) = (TABLES[table](&self.activity), &self.panes[table]);
+        let descends = sheet.columns[pane.sort].is_numeric != pane.is_reversed;
+        sheet.rows.sort_by(|a, b| {
             let order = a[pane.sort].compare(&b[pane.sort]);
             if descends { order.reverse() } else { order }
         });
-        rows
+        sheet
     }
 
     pub(super) fn draw(&mut self, frame: &mut Frame<'_>) {
@@ -165,9 +162,8 @@ impl Screen {
 
     fn verdict(&self) -> Line<'static> {
         if let Some(error) = &self.error {
-            return Line::from(format!("NOT CONNECTED, retrying: {}", printable(error)))
-                .red()
-                .bold();
+            let text = format!("NOT CONNECTED, retrying: {}", printable(error));
+            return Line::from(text).red().bold();
         }
         let (health, volumes) = (&self.health, self.health.volumes);
         let problems = [
@@ -210,26 +206,23 @@ impl Screen {
     }
 
     fn draw_table(&mut self, frame: &mut Frame<'_>, table: usize, area: Rect) {
-        let (spec, rows, has_focus) = (&TABLES[table], self.rows(table), table == self.focus);
-        let pane = &mut self.panes[table];
-        let shown = fit(spec.columns, &rows, pane.sort, area.width.into());
-        let align = |at: usize, text: String| match spec.columns[at].is_numeric {
+        let Sheet { title, columns, rows } = self.sheet(table);
+        let (pane, has_focus) = (&mut self.panes[table], table == self.focus);
+        let shown = fit(&columns, &rows, pane.sort, area.width.into());
+        let align = |at: usize, text: String| match columns[at].is_numeric {
             true => Line::from(text).right_aligned(),
             false => Line::from(text),
         };
         let headings = shown.iter().map(|&(at, _)| {
-            let Column { heading, is_numeric, .. } = spec.columns[at];
+            let Column { heading, is_numeric, .. } = columns[at];
             let arrow = if is_numeric != pane.is_reversed { "▼" } else { "▲" };
             align(at, format!("{heading}{}", if at == pane.sort { arrow } else { "" }))
         });
         let lines = rows.iter().map(|row| {
-            Row::new(
-                shown
-                    .iter()
-                    .map(|&(at, width)| align(at, shorten(&row[at].text, width)).fg(row[at].color)),
-            )
+            let cell = |(at, width)| align(at, shorten(&row[at].text, width)).fg(row[at].color);
+            Row::new(shown.iter().copied().map(cell))
         });
-        let mut title = format!("{} ", spec.title);
+        let mut title = format!("{title} ");
         if table == VOLUMES && (rows.len() as u64) < self.activity.volume_count {
             title += &format!("({} of {}) ", rows.len(), self.activity.volume_count);
         }
@@ -325,7 +318,7 @@ mod tests {
     fn keys_sort_by_figure_and_explain_the_selected_volume() {
         let mut screen = screen();
         let names = |screen: &Screen| -> String {
-            screen.rows(VOLUMES).iter().map(|row| row[0].text.as_str()).collect()
+            screen.sheet(VOLUMES).rows.iter().map(|row| row[0].text.as_str()).collect()
         };
         assert_eq!(names(&screen), "bca");
         screen.key(KeyCode::Char('r').into());

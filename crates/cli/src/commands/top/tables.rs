@@ -2,13 +2,16 @@
 
 use crate::commands::duration;
 use holdfast_api::types::{
-    Activity, ActivitySort, DiskActivity, HealthState, NodeActivity, VolumeActivity,
+    Activity,
+    ActivitySort::{self, InFlight, Iops, Latency, Throughput},
+    DiskActivity, HealthState, IoRates, NodeActivity, VolumeActivity,
 };
 use holdfast_types::{size, text::printable};
 use ratatui::style::Color;
 use std::cmp::Ordering;
 
 /// A column of a table.
+#[derive(Clone, Copy)]
 pub(super) struct Column {
     pub(super) heading: &'static str,
     pub(super) is_numeric: bool,
@@ -18,87 +21,41 @@ pub(super) struct Column {
     pub(super) ranking: ActivitySort,
 }
 
-const fn text_column(heading: &'static str, dispensable: u8) -> Column {
-    Column { heading, is_numeric: false, dispensable, ranking: ActivitySort::Iops }
+fn text(heading: &'static str, dispensable: u8) -> Column {
+    Column { heading, is_numeric: false, dispensable, ranking: Iops }
 }
 
-const fn number_column(heading: &'static str, dispensable: u8) -> Column {
-    Column { is_numeric: true, ..text_column(heading, dispensable) }
+fn number(heading: &'static str, dispensable: u8) -> Column {
+    Column { is_numeric: true, ..text(heading, dispensable) }
 }
 
-const fn ranked_column(heading: &'static str, dispensable: u8, ranking: ActivitySort) -> Column {
-    Column { ranking, ..number_column(heading, dispensable) }
+fn ranked(heading: &'static str, dispensable: u8, ranking: ActivitySort) -> Column {
+    Column { ranking, ..number(heading, dispensable) }
 }
 
-/// One of the three tables.
-pub(super) struct TableSpec {
+/// A column, and how to get its cell from an item.
+type Field<T> = (Column, fn(&T) -> Cell);
+
+/// The contents of one of the three tables.
+pub(super) struct Sheet {
     pub(super) title: &'static str,
-    pub(super) columns: &'static [Column],
-    /// The index of the initial sort column.
-    pub(super) sort: usize,
-    pub(super) rows: fn(&Activity) -> Vec<Vec<Cell>>,
+    pub(super) columns: Vec<Column>,
+    pub(super) rows: Vec<Vec<Cell>>,
 }
 
+impl Sheet {
+    fn new<T>(title: &'static str, items: &[T], fields: &[Field<T>]) -> Self {
+        let columns = fields.iter().map(|(column, _)| *column).collect();
+        let row = |item| fields.iter().map(|(_, cell)| cell(item)).collect();
+        Self { title, columns, rows: items.iter().map(row).collect() }
+    }
+}
+
+pub(super) const TABLES: [fn(&Activity) -> Sheet; 3] = [volumes, nodes, disks];
+/// The index of each table's initial sort column.
+pub(super) const INITIAL_SORT: [usize; 3] = [4, 0, 0];
 /// The index of the table of volumes in [`TABLES`].
 pub(super) const VOLUMES: usize = 0;
-
-pub(super) static TABLES: [TableSpec; 3] = [
-    TableSpec {
-        title: "Volumes",
-        columns: &[
-            text_column("VOLUME", 0),
-            text_column("NODE", 3),
-            text_column("HEALTH", 1),
-            number_column("SIZE", 6),
-            number_column("IOPS", 0),
-            ranked_column("READ/s", 2, ActivitySort::Throughput),
-            ranked_column("WRITE/s", 2, ActivitySort::Throughput),
-            ranked_column("READ LAT", 2, ActivitySort::Latency),
-            ranked_column("WRITE LAT", 1, ActivitySort::Latency),
-            ranked_column("IN FLIGHT", 4, ActivitySort::InFlight),
-            number_column("ERRORS/s", 5),
-        ],
-        sort: 4,
-        rows: |activity| activity.volumes.iter().map(volume).collect(),
-    },
-    TableSpec {
-        title: "Nodes",
-        columns: &[
-            text_column("NODE", 0),
-            text_column("ZONE", 5),
-            text_column("STATE", 0),
-            number_column("SHARDS", 6),
-            number_column("CPU", 1),
-            number_column("CPU WAIT", 2),
-            number_column("ENGINES", 3),
-            number_column("REPLICAS", 4),
-            number_column("IOPS", 1),
-            number_column("READ/s", 2),
-            number_column("WRITE/s", 2),
-        ],
-        sort: 0,
-        rows: |activity| activity.nodes.iter().map(node).collect(),
-    },
-    TableSpec {
-        title: "Disks",
-        columns: &[
-            text_column("NODE", 0),
-            text_column("PATH", 1),
-            text_column("STATE", 0),
-            number_column("SHARD", 7),
-            number_column("OPS/s", 2),
-            number_column("LATENCY", 1),
-            number_column("USED", 4),
-            number_column("SIZE", 5),
-            number_column("USE", 1),
-            number_column("LOG", 3),
-            number_column("GROWTH/day", 6),
-            number_column("FULL IN", 2),
-        ],
-        sort: 0,
-        rows: |activity| activity.disks.iter().map(disk).collect(),
-    },
-];
 
 /// A cell's text, which has no control characters, and the figure by which it is sorted.
 pub(super) struct Cell {
@@ -161,8 +118,24 @@ fn percent(value: f64) -> String {
     format!("{value:.0}%")
 }
 
-fn volume(volume: &VolumeActivity) -> Vec<Cell> {
-    let io = &volume.io;
+fn volumes(activity: &Activity) -> Sheet {
+    let fields: &[Field<VolumeActivity>] = &[
+        (text("VOLUME", 0), |it| Cell::text(&it.name)),
+        (text("NODE", 3), |it| Cell::text(it.node.as_deref().unwrap_or_default())),
+        (text("HEALTH", 1), health),
+        (number("SIZE", 6), |it| Cell::count(it.size_bytes, bytes)),
+        (number("IOPS", 0), |it| Cell::number(Some(it.io.iops()), count)),
+        (ranked("READ/s", 2, Throughput), |it| Cell::count(it.io.read_bytes_per_s, bytes)),
+        (ranked("WRITE/s", 2, Throughput), |it| Cell::count(it.io.write_bytes_per_s, bytes)),
+        (ranked("READ LAT", 2, Latency), |it| Cell::count(it.io.read_latency_us, latency)),
+        (ranked("WRITE LAT", 1, Latency), |it| Cell::count(it.io.write_latency_us, latency)),
+        (ranked("IN FLIGHT", 4, InFlight), |it| Cell::count(it.io.in_flight, count)),
+        (number("ERRORS/s", 5), |it| Cell::number(Some(it.io.errors_per_s), count).red_from(0.1)),
+    ];
+    Sheet::new("Volumes", &activity.volumes, fields)
+}
+
+fn health(volume: &VolumeActivity) -> Cell {
     let color = match volume.health {
         HealthState::Healthy => Color::Green,
         HealthState::Rebuilding => Color::Cyan,
@@ -171,60 +144,60 @@ fn volume(volume: &VolumeActivity) -> Vec<Cell> {
     };
     let progress = volume.rebuilds.iter().map(|rebuild| rebuild.progress.percent).min();
     let progress = progress.map(|percent| format!(" {percent}%")).unwrap_or_default();
-    vec![
-        Cell::text(&volume.name),
-        Cell::text(volume.node.as_deref().unwrap_or_default()),
-        Cell::state(&format!("{}{progress}", volume.health.as_str()), color),
-        Cell::count(volume.size_bytes, bytes),
-        Cell::number(Some(io.iops()), count),
-        Cell::count(io.read_bytes_per_s, bytes),
-        Cell::count(io.write_bytes_per_s, bytes),
-        Cell::count(io.read_latency_us, latency),
-        Cell::count(io.write_latency_us, latency),
-        Cell::count(io.in_flight, count),
-        Cell::number(Some(io.errors_per_s), count).red_from(0.1),
-    ]
+    Cell::state(&format!("{}{progress}", volume.health.as_str()), color)
 }
 
-fn node(node: &NodeActivity) -> Vec<Cell> {
-    let io = Some(&node.io).filter(|_| node.error.is_none());
-    vec![
-        Cell::text(&node.name),
-        Cell::text(&node.zone),
-        match node.online {
+fn nodes(activity: &Activity) -> Sheet {
+    let fields: &[Field<NodeActivity>] = &[
+        (text("NODE", 0), |it| Cell::text(&it.name)),
+        (text("ZONE", 5), |it| Cell::text(&it.zone)),
+        (text("STATE", 0), |it| match it.online {
             true => Cell::state("online", Color::Green),
             false => Cell::state("offline", Color::Red),
-        },
-        Cell::count(io.map(|_| node.shards.len() as u64), count),
-        Cell::number(node.cpu_percent, percent).red_from(90.0),
-        Cell::number(node.cpu_wait_percent, percent).red_from(40.0),
-        Cell::count(node.engines, count),
-        Cell::count(node.replicas, count),
-        Cell::number(io.map(|io| io.iops()), count),
-        Cell::count(io.map(|io| io.read_bytes_per_s), bytes),
-        Cell::count(io.map(|io| io.write_bytes_per_s), bytes),
-    ]
+        }),
+        (number("SHARDS", 6), |it| Cell::count(rates(it).map(|_| it.shards.len() as u64), count)),
+        (number("CPU", 1), |it| Cell::number(it.cpu_percent, percent).red_from(90.0)),
+        (number("CPU WAIT", 2), |it| Cell::number(it.cpu_wait_percent, percent).red_from(40.0)),
+        (number("ENGINES", 3), |it| Cell::count(it.engines, count)),
+        (number("REPLICAS", 4), |it| Cell::count(it.replicas, count)),
+        (number("IOPS", 1), |it| Cell::number(rates(it).map(|io| io.iops()), count)),
+        (number("READ/s", 2), |it| Cell::count(rates(it).map(|io| io.read_bytes_per_s), bytes)),
+        (number("WRITE/s", 2), |it| Cell::count(rates(it).map(|io| io.write_bytes_per_s), bytes)),
+    ];
+    Sheet::new("Nodes", &activity.nodes, fields)
 }
 
-fn disk(disk: &DiskActivity) -> Vec<Cell> {
-    let space = disk.used_bytes.zip(disk.size_bytes);
-    let used_percent = space.map(|(used, size)| used as f64 * 100.0 / size.max(1) as f64);
-    vec![
-        Cell::text(&disk.node),
-        Cell::text(&disk.path),
-        match (&disk.failure, disk.operations_per_s) {
+/// The I/O of a node, if it has answered.
+fn rates(node: &NodeActivity) -> Option<&IoRates> {
+    node.error.is_none().then_some(&node.io)
+}
+
+fn disks(activity: &Activity) -> Sheet {
+    let fields: &[Field<DiskActivity>] = &[
+        (text("NODE", 0), |it| Cell::text(&it.node)),
+        (text("PATH", 1), |it| Cell::text(&it.path)),
+        (text("STATE", 0), |it| match (&it.failure, it.operations_per_s) {
             (Some(_), _) => Cell::state("failed", Color::Red),
             (None, None) => Cell::state("unknown", Color::Yellow),
             (None, Some(_)) => Cell::state("ok", Color::Green),
-        },
-        Cell::count(disk.shard.map(u64::from), count),
-        Cell::number(disk.operations_per_s, count),
-        Cell::count(disk.latency_us, latency),
-        Cell::count(disk.used_bytes, bytes),
-        Cell::count(disk.size_bytes, bytes),
-        Cell::number(used_percent, percent).red_from(90.0),
-        Cell::number(disk.log_percent.map(f64::from), percent).red_from(90.0),
-        Cell::number(disk.growth_bytes_per_day.map(|growth| growth as f64), bytes),
-        Cell::count(disk.full_in_s, |seconds| duration(seconds as u64)),
-    ]
+        }),
+        (number("SHARD", 7), |it| Cell::count(it.shard.map(u64::from), count)),
+        (number("OPS/s", 2), |it| Cell::number(it.operations_per_s, count)),
+        (number("LATENCY", 1), |it| Cell::count(it.latency_us, latency)),
+        (number("USED", 4), |it| Cell::count(it.used_bytes, bytes)),
+        (number("SIZE", 5), |it| Cell::count(it.size_bytes, bytes)),
+        (number("USE", 1), |it| Cell::number(used_percent(it), percent).red_from(90.0)),
+        (number("LOG", 3), |it| {
+            Cell::number(it.log_percent.map(f64::from), percent).red_from(90.0)
+        }),
+        (number("GROWTH/day", 6), |it| {
+            Cell::number(it.growth_bytes_per_day.map(|growth| growth as f64), bytes)
+        }),
+        (number("FULL IN", 2), |it| Cell::count(it.full_in_s, |seconds| duration(seconds as u64))),
+    ];
+    Sheet::new("Disks", &activity.disks, fields)
+}
+
+fn used_percent(disk: &DiskActivity) -> Option<f64> {
+    Some(disk.used_bytes? as f64 * 100.0 / disk.size_bytes?.max(1) as f64)
 }
