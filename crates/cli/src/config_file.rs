@@ -4,6 +4,11 @@
 //! environment variables therefore take precedence, and each value passes through its flag's
 //! parser.
 
+use crate::{
+    args::Cli,
+    environment::{matches, source_of},
+    padding,
+};
 use clap::{
     Arg, ArgMatches, Command, CommandFactory, FromArgMatches, builder::OsStr, parser::ValueSource,
 };
@@ -15,13 +20,6 @@ use std::{
     slice,
 };
 use toml::{Table, Value};
-
-use crate::{
-    args::Cli,
-    environment::{matches, source_of},
-    failure::Failure,
-    padding,
-};
 
 /// The subcommand whose settings a file may hold.
 const COMMAND: &str = "node";
@@ -72,7 +70,7 @@ pub(crate) fn parse(
         let error = error.to_string().trim_end().replace('\n', "\n  ");
         in_file(format!("invalid TOML: {error}\n  {FORM}"))
     })?;
-    let mut settings = settings(&table).map_err(|failure| in_file(failure.to_string()))?;
+    let mut settings = settings(&table).map_err(in_file)?;
     // The command learns which file was read, even if no flag named it.
     settings.push(("config".to_owned(), vec![path.to_string_lossy().into_owned()]));
     let command =
@@ -149,7 +147,7 @@ pub(crate) fn file_settings(node: &Command) -> impl Iterator<Item = &Arg> {
 /// A setting's values as text.
 type Setting = (String, Vec<String>);
 
-fn settings(table: &Table) -> Result<Vec<Setting>, Failure> {
+fn settings(table: &Table) -> Result<Vec<Setting>, String> {
     let cli = Cli::command();
     let Some(node) = cli.find_subcommand(COMMAND) else {
         unreachable!("the command exists, see the tests");
@@ -157,7 +155,7 @@ fn settings(table: &Table) -> Result<Vec<Setting>, Failure> {
     let mut found: Vec<Setting> = Vec::new();
     for (key, value) in table {
         if value.is_table() {
-            return Err(Failure::usage(format!("{key} is a section; {FORM}")));
+            return Err(format!("{key} is a section; {FORM}"));
         }
         let id = key.to_lowercase().replace('-', "_");
         let is_named = |arg: &&Arg| {
@@ -167,18 +165,14 @@ fn settings(table: &Table) -> Result<Vec<Setting>, Failure> {
             node.get_arguments().filter(|it| HIDDEN_IN_FILE.contains(&it.get_id().as_str()));
         let Some(arg) = file_settings(node).chain(hidden).find(is_named) else {
             let known: Vec<_> = file_settings(node).map(|arg| arg.get_id().as_str()).collect();
-            return Err(Failure::usage(
-                match known.iter().find(|it| id.strip_suffix('s') == Some(it)) {
-                    Some(singular) => format!("unknown setting {key:?}; write {singular}"),
-                    None => {
-                        format!("unknown setting {key:?}; valid settings are {}", known.join(", "))
-                    }
-                },
-            ));
+            return Err(match known.iter().find(|it| id.strip_suffix('s') == Some(it)) {
+                Some(singular) => format!("unknown setting {key:?}; write {singular}"),
+                None => format!("unknown setting {key:?}; valid settings are {}", known.join(", ")),
+            });
         };
         let id = arg.get_id().to_string();
         if found.iter().any(|(other, _)| *other == id) {
-            return Err(Failure::usage(format!("{id} is set twice; remove {key}")));
+            return Err(format!("{id} is set twice; remove {key}"));
         }
         let values = match arg.get_value_delimiter() {
             Some(_) => list(arg, value)?,
@@ -193,7 +187,7 @@ fn settings(table: &Table) -> Result<Vec<Setting>, Failure> {
 }
 
 /// The items of an array, or of a string with commas or line breaks between them.
-fn list(arg: &Arg, value: &Value) -> Result<Vec<String>, Failure> {
+fn list(arg: &Arg, value: &Value) -> Result<Vec<String>, String> {
     let mut items = Vec::new();
     for each in value.as_array().map_or(slice::from_ref(value), Vec::as_slice) {
         let text = scalar(arg, each)?;
@@ -202,16 +196,16 @@ fn list(arg: &Arg, value: &Value) -> Result<Vec<String>, Failure> {
         let is_fragment =
             |part: &str| !part.trim().starts_with(['/', '.']) && !Path::new(part).exists();
         if arg.get_id() == "disk" && text.starts_with('/') && parts.clone().any(is_fragment) {
-            return Err(Failure::usage(format!(
+            return Err(format!(
                 r#"the path {text:?} contains a comma; write disk = ["/a", "/b"]"#
-            )));
+            ));
         }
         items.extend(parts.map(str::to_owned));
     }
     Ok(items)
 }
 
-fn scalar(arg: &Arg, value: &Value) -> Result<String, Failure> {
+fn scalar(arg: &Arg, value: &Value) -> Result<String, String> {
     let key = arg.get_id();
     let integers = [TypeId::of::<u8>(), TypeId::of::<u16>(), TypeId::of::<u32>()];
     let is_integer = integers.iter().any(|it| arg.get_value_parser().type_id() == *it);
@@ -219,20 +213,13 @@ fn scalar(arg: &Arg, value: &Value) -> Result<String, Failure> {
         Value::String(text) => Ok(text.clone()),
         Value::Integer(number) => Ok(number.to_string()),
         Value::Boolean(_) if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() => {
-            Err(Failure::usage(format!(
-                r#"{key} takes a path; write {key} = "/a", or remove the line"#
-            )))
+            Err(format!(r#"{key} takes a path; write {key} = "/a", or remove the line"#))
         }
         Value::Boolean(truth) => Ok(truth.to_string()),
         // The setting's parser refuses this, and shows its range and unit.
         Value::Float(number) if is_integer => Ok(format!("{number:?}")),
-        Value::Array(_) => {
-            Err(Failure::usage(format!("{key} takes one value, not a list; remove the brackets")))
-        }
-        _ => Err(Failure::usage(format!(
-            r#"{key} cannot be a {}; write {key} = "…""#,
-            value.type_str()
-        ))),
+        Value::Array(_) => Err(format!("{key} takes one value, not a list; remove the brackets")),
+        _ => Err(format!(r#"{key} cannot be a {}; write {key} = "…""#, value.type_str())),
     }
 }
 

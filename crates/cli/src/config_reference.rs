@@ -89,13 +89,10 @@ const LOG: &str = "
 pub(crate) fn configuration() -> String {
     let mut cli = Cli::command();
     cli.build();
-    let find = |path: &[&str]| {
-        path.iter().fold(&cli, |command, name| match command.find_subcommand(name) {
-            Some(found) => found,
-            None => unreachable!("{name} is a command, see the tests"),
-        })
+    let find = |name: &str| {
+        cli.find_subcommand(name).unwrap_or_else(|| unreachable!("{name} is a command"))
     };
-    let node = find(&["node"]);
+    let node = find("node");
     let mut page = TOP.to_owned();
     let in_file: Vec<&str> = file_settings(node).map(|arg| arg.get_id().as_str()).collect();
     sections(&mut page, node, &|_| true, &|arg| in_file.contains(&arg.get_id().as_str()));
@@ -108,7 +105,7 @@ pub(crate) fn configuration() -> String {
     sections(&mut page, &cli, &is_own, &|_| false);
     page += MISSING_DISKS;
     page += CLIENT;
-    table(&mut page, find(&["status"]).get_arguments().filter(|arg| shown(arg)), &|_| false);
+    table(&mut page, find("status").get_arguments().filter(|arg| shown(arg)), &|_| false);
     page += LOG;
     page
 }
@@ -124,8 +121,9 @@ fn sections(
     which: &dyn Fn(&Arg) -> bool,
     in_file: &dyn Fn(&Arg) -> bool,
 ) {
+    let args = || command.get_arguments().filter(|arg| shown(arg) && which(arg));
     let mut headings: Vec<Option<&str>> = Vec::new();
-    for arg in command.get_arguments().filter(|arg| shown(arg) && which(arg)) {
+    for arg in args() {
         if !headings.contains(&arg.get_help_heading()) {
             headings.push(arg.get_help_heading());
         }
@@ -134,10 +132,7 @@ fn sections(
         if let Some(heading) = heading {
             *page += &format!("\n### {heading}\n\n");
         }
-        let of_heading = command
-            .get_arguments()
-            .filter(|arg| shown(arg) && which(arg) && arg.get_help_heading() == heading);
-        table(page, of_heading, in_file);
+        table(page, args().filter(|arg| arg.get_help_heading() == heading), in_file);
     }
 }
 
@@ -153,13 +148,9 @@ fn table<'a>(
             Some([name, ..]) if arg.get_action().takes_values() => format!(" {name}"),
             _ => String::new(),
         };
-        let mut elsewhere = Vec::new();
-        if let Some(name) = arg.get_env() {
-            elsewhere.push(format!("`{}`", name.to_string_lossy()));
-        }
-        if in_file(arg) {
-            elsewhere.push(format!("`{}`", arg.get_id()));
-        }
+        let variable = arg.get_env().map(|name| format!("`{}`", name.to_string_lossy()));
+        let key = in_file(arg).then(|| format!("`{}`", arg.get_id()));
+        let elsewhere: Vec<_> = variable.into_iter().chain(key).collect();
         let (help, default) = help_and_default(arg);
         // Writing to a String cannot fail.
         let _ = writeln!(
@@ -178,11 +169,8 @@ fn help_and_default(arg: &Arg) -> (String, String) {
     let help = arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default();
     let mut help = help.split_whitespace().collect::<Vec<_>>().join(" ");
     let defaults: Vec<_> = arg.get_default_values().iter().map(|v| v.to_string_lossy()).collect();
-    let mut default = match defaults.as_slice() {
-        _ if !arg.get_action().takes_values() => String::new(),
-        [] => String::new(),
-        some => format!("`{}`", some.join(",")),
-    };
+    let has_default = arg.get_action().takes_values() && !defaults.is_empty();
+    let mut default = if has_default { format!("`{}`", defaults.join(",")) } else { String::new() };
     if let Some((before, after)) = help.split_once(" [default: ")
         && let Some((named, after)) = after.split_once(']')
     {

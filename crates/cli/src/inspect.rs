@@ -51,26 +51,22 @@ fn as_json(parts: &[Inspection], unread: &[String]) -> Value {
     let (store, sum) =
         (&parts[0].store, |of: fn(&Inspection) -> u64| parts.iter().map(of).sum::<u64>());
     let worst = parts.iter().find(|it| it.suspect).unwrap_or(&parts[0]);
-    let volumes: Vec<Value> = parts
-        .iter()
-        .flat_map(|it| &it.store.volumes)
-        .map(|volume| {
-            json!({
-                "volume": volume.stripe,
-                "replica": volume.replica,
-                "history": volume.history,
-                "blocks": volume.blocks,
-                "applied_lsn": volume.applied,
-                "promised_epoch": volume.promised,
-                "suspect": volume.suspect,
-                "removing": volume.removing,
-                "mapped_slots": volume.mapped_slots,
-                "mapped_blocks": volume.mapped_blocks,
-                "tombstones": volume.tombstones,
-                "snapshots": volume.snapshots.iter().map(|it| it.id).collect::<Vec<_>>(),
-            })
+    let volumes = parts.iter().flat_map(|it| &it.store.volumes).map(|volume| {
+        json!({
+            "volume": volume.stripe,
+            "replica": volume.replica,
+            "history": volume.history,
+            "blocks": volume.blocks,
+            "applied_lsn": volume.applied,
+            "promised_epoch": volume.promised,
+            "suspect": volume.suspect,
+            "removing": volume.removing,
+            "mapped_slots": volume.mapped_slots,
+            "mapped_blocks": volume.mapped_blocks,
+            "tombstones": volume.tombstones,
+            "snapshots": volume.snapshots.iter().map(|it| it.id).collect::<Vec<_>>(),
         })
-        .collect();
+    });
     json!({
         "disk": store.disk.drive(),
         "checkpoint": store.generation,
@@ -81,7 +77,7 @@ fn as_json(parts: &[Inspection], unread: &[String]) -> Value {
         "metadata_slots": sum(|it| it.store.meta_slots),
         "frozen_maps": sum(|it| it.store.frozen_maps),
         "blocks_checked": sum(|it| it.store.blocks_checked),
-        "volumes": volumes,
+        "volumes": volumes.collect::<Vec<_>>(),
         "faults": parts.iter().flat_map(|it| &it.store.faults).map(ToString::to_string).chain(unread.to_vec()).collect::<Vec<_>>(),
         "log": {
             "frames": sum(|it| it.log_frames),

@@ -89,24 +89,21 @@ struct Ports {
 }
 
 impl Ports {
+    /// The address of node `index` for the listener whose default port is `first_port`.
+    fn at(self, first_port: u16, index: u8) -> SocketAddr {
+        SocketAddr::new(self.address, first_port + u16::from(index))
+    }
+
     fn nbd(self, index: u8) -> SocketAddr {
-        SocketAddr::new(self.address, Config::NBD_PORT_DEFAULT + u16::from(index))
-    }
-
-    fn iscsi(self, index: u8) -> SocketAddr {
-        SocketAddr::new(self.address, Config::ISCSI_PORT_DEFAULT + u16::from(index))
-    }
-
-    fn nvme(self, index: u8) -> SocketAddr {
-        SocketAddr::new(self.address, Config::NVME_PORT_DEFAULT + u16::from(index))
+        self.at(Config::NBD_PORT_DEFAULT, index)
     }
 
     fn peer(self, index: u8) -> SocketAddr {
-        SocketAddr::new(self.address, Config::PEER_PORT_DEFAULT + u16::from(index))
+        self.at(Config::PEER_PORT_DEFAULT, index)
     }
 
     fn api(self, index: u8) -> SocketAddr {
-        SocketAddr::new(self.address, Config::API_PORT_DEFAULT + u16::from(index))
+        self.at(Config::API_PORT_DEFAULT, index)
     }
 
     /// Returns the address at which a listener is reached locally: a wildcard becomes loopback.
@@ -140,15 +137,10 @@ impl Ports {
 
 /// Returns the address if it can be bound.
 fn if_bindable(address: SocketAddr, protocol: &str) -> Option<SocketAddr> {
-    match TcpListener::bind(address) {
-        Ok(_) => Some(address),
-        Err(error) => {
-            tracing::warn!(
-                "{protocol} is disabled on one node: cannot listen on {address}: {error}"
-            );
-            None
-        }
-    }
+    let bound = TcpListener::bind(address).inspect_err(|error| {
+        tracing::warn!("{protocol} is disabled on one node: cannot listen on {address}: {error}");
+    });
+    bound.is_ok().then_some(address)
 }
 
 /// Returns the command that starts node `index`.
@@ -163,11 +155,11 @@ fn command(args: &QuickStartArgs, matches: &ArgMatches, ports: Ports, index: u8)
     option("--nbd", ports.nbd(index).to_string().into());
     option("--nbd-advertise", ports.reach(ports.nbd(index)).to_string().into());
     // Another iSCSI target may hold the port, which must not keep the node from serving NBD.
-    if let Some(address) = if_bindable(ports.iscsi(index), "iSCSI") {
+    if let Some(address) = if_bindable(ports.at(Config::ISCSI_PORT_DEFAULT, index), "iSCSI") {
         option("--iscsi", address.to_string().into());
         option("--iscsi-advertise", ports.reach(address).to_string().into());
     }
-    if let Some(address) = if_bindable(ports.nvme(index), "NVMe") {
+    if let Some(address) = if_bindable(ports.at(Config::NVME_PORT_DEFAULT, index), "NVMe") {
         option("--nvme", address.to_string().into());
         option("--nvme-advertise", ports.reach(address).to_string().into());
     }

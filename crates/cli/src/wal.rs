@@ -8,7 +8,7 @@ use crate::{
 };
 use holdfast_replica::{EntryMeta, inspect::read_log};
 use holdfast_wal::{Dump, DumpEntry, DumpFrame};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{
     io::{self, Write},
     process::ExitCode,
@@ -73,27 +73,20 @@ fn print_table(out: &mut dyn Write, log: &Dump) -> io::Result<()> {
 }
 
 fn print_json(out: &mut dyn Write, part: usize, log: &Dump) -> io::Result<()> {
-    let object = |frame: &DumpFrame, in_log: bool| -> Value {
-        let entries: Vec<Value> = frame
-            .entries
-            .iter()
-            .map(|entry| json!({ "what": describe(entry), "payload_bytes": entry.payload_bytes }))
-            .collect();
-        json!({
-            "part": part,
-            "position": frame.position.to_string(),
-            "kind": frame.kind.to_string(),
-            "incarnation": frame.incarnation,
-            "mark": frame.mark.to_string(),
-            "in_log": in_log,
-            "entries": entries,
-        })
-    };
-    for frame in &log.frames {
-        writeln!(out, "{}", object(frame, true))?;
-    }
-    for frame in &log.behind {
-        writeln!(out, "{}", object(frame, false))?;
+    let entry = |it: &DumpEntry| json!({ "what": describe(it), "payload_bytes": it.payload_bytes });
+    for (frames, in_log) in [(&log.frames, true), (&log.behind, false)] {
+        for frame in frames {
+            let object = json!({
+                "part": part,
+                "position": frame.position.to_string(),
+                "kind": frame.kind.to_string(),
+                "incarnation": frame.incarnation,
+                "mark": frame.mark.to_string(),
+                "in_log": in_log,
+                "entries": frame.entries.iter().map(entry).collect::<Vec<_>>(),
+            });
+            writeln!(out, "{object}")?;
+        }
     }
     Ok(())
 }
