@@ -59,7 +59,7 @@ use holdfast_types::text::{printable, printable_lines};
 use serde::Serialize;
 
 /// Prints a response, either formatted by `table` or as JSON.
-fn show<T: Serialize>(
+pub(crate) fn show<T: Serialize>(
     answer: &T,
     output: Output,
     table: impl FnOnce(&T) -> String,

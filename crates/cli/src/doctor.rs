@@ -9,11 +9,10 @@ mod kernel;
 mod peers;
 
 use crate::{
-    args::{DoctorArgs, Output},
-    commands::counted,
+    args::DoctorArgs,
+    commands::{counted, show},
     failure::{Failure, WARNINGS},
     foreground::node_config,
-    print::print,
     stop::Interrupts,
 };
 use holdfast_types::text::printable;
@@ -110,16 +109,11 @@ pub(crate) async fn run(args: DoctorArgs) -> Result<ExitCode, Failure> {
         findings.extend(disks::division(&location, &config));
         findings.extend(disks::check(location, &config).await);
     }
-    findings
-        .extend(interrupts.run(async { Ok(peers::check(&config, &args.peer_api).await) }).await?);
+    let peers = peers::check(&config, &args.peer_api);
+    findings.extend(interrupts.run(async { Ok(peers.await) }).await?);
     findings.extend(interrupts.run(async { Ok(cluster::check(&config.data_dir).await) }).await?);
     let severity = findings.iter().map(|it| it.verdict.severity).max().unwrap_or(Severity::Ok);
-    let report = Report { severity, config: file, findings };
-    let text = match args.output.output {
-        Output::Table => text(&report),
-        Output::Json => serde_json::to_string_pretty(&report).map_err(|it| it.to_string())? + "\n",
-    };
-    print(|out| out.write_all(text.as_bytes()))?;
+    show(&Report { severity, config: file, findings }, args.output.output, text)?;
     Ok(match severity {
         Severity::Ok | Severity::Note => ExitCode::SUCCESS,
         Severity::Warning => ExitCode::from(WARNINGS),
@@ -148,11 +142,9 @@ fn text(report: &Report) -> String {
         let found = report.findings.iter().filter(|it| it.verdict.severity == severity);
         counted(found.count() as u64, noun)
     };
-    let _ = writeln!(
-        out,
-        "\n{}, {}. Only a power cut can prove that a disk honours flushes.",
-        count(Severity::Failure, "failure"),
-        count(Severity::Warning, "warning")
-    );
-    out
+    let (failures, warnings) =
+        (count(Severity::Failure, "failure"), count(Severity::Warning, "warning"));
+    format!(
+        "{out}\n{failures}, {warnings}. Only a power cut can prove that a disk honours flushes.\n"
+    )
 }

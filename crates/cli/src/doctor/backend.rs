@@ -12,17 +12,12 @@ const ANY_DIRECTORY: &str = "/proc";
 pub(super) fn check(choice: BackendChoice, disks: usize, shards: usize) -> Vec<Finding> {
     let about_ring = |verdict: Verdict| verdict.about("io-uring", "kernel");
     if choice == BackendChoice::Threads {
-        return vec![about_ring(Verdict::ok(
-            "io_uring is not used, because the backend is `threads`",
-        ))];
+        let message = "io_uring is not used, because the backend is `threads`";
+        return vec![about_ring(Verdict::ok(message))];
     }
     if let Err(error) = open_disk(Path::new(ANY_DIRECTORY), BackendChoice::UringUnregistered, &[]) {
-        let (severity, result) = match choice {
-            BackendChoice::Auto => {
-                (Severity::Warning, "falls back to threads, which is safe but slower")
-            }
-            _ => (Severity::Failure, "cannot open its disks with this --backend"),
-        };
+        let (severity, result) =
+            consequence(choice, "falls back to threads, which is safe but slower");
         let remedy = "set the sysctl kernel.io_uring_disabled to 0, and allow the io_uring system calls \
                       in the seccomp profile; or set --backend threads";
         let message = format!("{error}, so a node {result}");
@@ -35,6 +30,14 @@ pub(super) fn check(choice: BackendChoice, disks: usize, shards: usize) -> Vec<F
     findings
 }
 
+/// What a missing facility means for a node. Only the backend `auto` has a `fallback`.
+fn consequence(choice: BackendChoice, fallback: &str) -> (Severity, &str) {
+    match choice {
+        BackendChoice::Auto => (Severity::Warning, fallback),
+        _ => (Severity::Failure, "cannot open its disks with this --backend"),
+    }
+}
+
 /// Each disk registers an arena with its own ring, and each registration counts against the limit.
 fn memory_lock(choice: BackendChoice, disks: usize, shards: usize) -> Verdict {
     let arena_bytes = holdfast_local::memory::arena_bytes(shards);
@@ -45,10 +48,7 @@ fn memory_lock(choice: BackendChoice, disks: usize, shards: usize) -> Verdict {
         return Verdict::ok(format!("{needed} of buffers can be locked"));
     }
     let limit = getrlimit(Resource::Memlock).current.map_or_else(|| "unlimited".into(), size::show);
-    let (severity, result) = match choice {
-        BackendChoice::Auto => (Severity::Warning, "needs a few percent more CPU"),
-        _ => (Severity::Failure, "cannot open its disks with this --backend"),
-    };
+    let (severity, result) = consequence(choice, "needs a few percent more CPU");
     Verdict::new(
         severity,
         format!(

@@ -24,10 +24,9 @@ pub(super) async fn check(data_dir: &Path) -> Vec<Finding> {
                 timeout(ANSWER_MAX, minimums(&client)),
                 timeout(ANSWER_MAX, idle_schedules(&client))
             );
-            causes
-                .chain(minimums.unwrap_or_default())
-                .chain(schedules.unwrap_or_default())
-                .collect()
+            let (minimums, schedules) =
+                (minimums.unwrap_or_default(), schedules.unwrap_or_default());
+            causes.chain(minimums).chain(schedules).collect()
         }
         Ok(Err(ClientError::Refused(error))) if error.reason == Reason::Starting => {
             let verdict = Verdict::warning(error.message, error.remedy);
@@ -68,14 +67,10 @@ async fn minimums(client: &Client) -> Vec<Finding> {
     volumes.retain(|it| it.replicas_wanted >= 3 && it.min_replicas == 1 && !it.name.contains('@'));
     for volume in volumes.iter().take(VOLUMES_NAMED_MAX) {
         let (name, replicas) = (&volume.name, volume.replicas_wanted);
-        findings.push(note(
-            &format!("volume {name}"),
-            format!("it has {replicas} replicas, but can acknowledge a write that only one has"),
-            format!(
-                "run `{}`",
-                advice::set_minimum(&name, &2_u8, &volume.id, &volume.min_replicas)
-            ),
-        ));
+        let message =
+            format!("it has {replicas} replicas, but can acknowledge a write that only one has");
+        let command = advice::set_minimum(&name, &2_u8, &volume.id, &volume.min_replicas);
+        findings.push(note(&format!("volume {name}"), message, format!("run `{command}`")));
     }
     if volumes.len() > VOLUMES_NAMED_MAX {
         let message = format!("{} more have a minimum of 1", volumes.len() - VOLUMES_NAMED_MAX);

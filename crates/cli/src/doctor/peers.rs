@@ -137,9 +137,8 @@ async fn http_offset_s(api: &str) -> io::Result<i64> {
         stream.write_all(request.as_bytes()).await?;
         let mut lines = BufReader::new(stream.take(HEADER_BYTES_MAX)).lines();
         while let Some(line) = lines.next_line().await?.filter(|line| !line.is_empty()) {
-            if let Some((_, date)) =
-                line.split_once(':').filter(|it| it.0.eq_ignore_ascii_case("date"))
-            {
+            let Some((name, date)) = line.split_once(':') else { continue };
+            if name.eq_ignore_ascii_case("date") {
                 let at =
                     DateTimeParser::new().parse_timestamp(date.trim()).map_err(io::Error::other)?;
                 return Ok(at.as_second().saturating_sub_unsigned(now_s()));
