@@ -10,7 +10,7 @@ use holdfast_cluster::{
 };
 use holdfast_local::clock::now_ms;
 use holdfast_meta::{
-    Catalogue, LifecyclePhase, RECOVERED_LABEL, ScheduleAction, TargetName, Volume,
+    Catalogue, CopiedState, LifecyclePhase, RECOVERED_LABEL, ScheduleAction, TargetName, Volume,
 };
 use holdfast_types::VolumeId;
 use parking_lot::Mutex;
@@ -34,9 +34,10 @@ const CLAIM_LABEL: &str = "kubernetes-claim";
 /// The label of a volume whose claim has moved to another one.
 const SUCCESSOR_LABEL: &str = "kubernetes-replaced-by";
 
-/// What a target should store for a volume: its settings, as of its recovery, its trash version and its
-/// last backup job, which has stored the settings of its time.
-type Wanted = (Value, Option<u64>, u32, Option<u64>);
+/// What a target should store for a volume: its settings, as of its recovery, its trash version, its
+/// last backup job, which has stored the settings of its time, and the state of its last promotion,
+/// before which another owner has stored them.
+type Wanted = (Value, Option<u64>, u32, Option<u64>, Option<CopiedState>);
 
 /// What the leader has last stored for a volume in a target, or found there.
 struct Last {
@@ -120,7 +121,8 @@ fn maintained(catalogue: &Catalogue) -> Vec<(&Volume, &TargetName)> {
 
 fn wanted(volume: &Volume, target: &TargetName) -> Wanted {
     let job = volume.recent_backup_jobs(target).last().copied();
-    (settings(volume, target), volume.recovered_ms(), volume.trash_version, job)
+    let copied = volume.backups.copied.clone();
+    (settings(volume, target), volume.recovered_ms(), volume.trash_version, job, copied)
 }
 
 /// Why the leader rewrites stored settings.
@@ -133,7 +135,7 @@ enum Cause {
 
 /// Decides whether the `stored` settings must give way to the `wanted` ones.
 fn cause(stored: &Value, wanted: &Wanted, as_of: &Stamp, last: Option<&Last>) -> Option<Cause> {
-    let (stamp, (settings, _, trash_version, _)) = (Stamp::of(stored), wanted);
+    let (stamp, (settings, _, trash_version, ..)) = (Stamp::of(stored), wanted);
     let is_setting = |key: &&String| ![Stamp::KEY, FORMER_NAMES].contains(&key.as_str());
     let mut keys = [stored, settings].into_iter().filter_map(|it| it.as_object()).flatten();
     let differs = keys.any(|(key, _)| is_setting(&key) && stored[key] != settings[key]);
