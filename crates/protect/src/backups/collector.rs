@@ -4,7 +4,7 @@ use super::{
     Backups, checks::sample_of_day, locks, retention, stored_settings, witness::writer_of,
 };
 use holdfast_api::types::GarbageCollected;
-use holdfast_backup::{Check, Collection, Error, Repository, Result, Root, collect};
+use holdfast_backup::{Check, Collected, Collection, Error, Repository, Result, Root, collect};
 use holdfast_cluster::runner::{Controller, Next, Schedule};
 use holdfast_local::clock::now_ms;
 use holdfast_meta::{Catalogue, TargetName, Volume};
@@ -66,13 +66,7 @@ pub async fn collect_target(
     let (mut total, mut unconfirmed_ms) = (GarbageCollected::default(), 0);
     for id in backups.repositories(name).await? {
         let repository = target.with_reserve().repository(id);
-        let collected = async {
-            match collection(backups, name, &repository, grace_s, all).await? {
-                Some(collection) => collect(&repository, collection).await,
-                None => Ok(Default::default()),
-            }
-        };
-        match collected.await {
+        match collect_volume(backups, name, &repository, grace_s, all).await {
             Ok(it) => {
                 (total.objects, total.bytes) = (total.objects + it.objects, total.bytes + it.bytes);
                 unconfirmed_ms = it.unconfirmed_ms.max(unconfirmed_ms);
@@ -108,38 +102,35 @@ async fn is_orphan(backups: &Backups, name: &TargetName, repository: &Repository
         && repository.root().await.is_ok_and(|root| is_ours(&root))
 }
 
-/// Whether the target records a protection that another copy of this cluster may continue.
-async fn is_protected_by_a_copy(
-    backups: &Backups,
-    repository: &Repository,
-    volume: VolumeId,
-) -> Result<bool> {
-    let root = repository.root().await?;
-    Ok(stored_settings(&root).protection_keep_s.is_some()
-        && (root.first_line().is_some()
-            || backups.is_behind(volume, repository).await? == Some(true)))
+/// Whether `root` records a protection that another copy of this cluster may continue, or `None` if
+/// that depends on whether the volume is behind.
+fn is_protected_by_a_copy(root: &Root) -> Option<bool> {
+    match stored_settings(root).protection_keep_s {
+        Some(_) => root.first_line().is_some().then_some(true),
+        None => Some(false),
+    }
 }
 
-async fn collection(
+async fn collect_volume(
     backups: &Backups,
     name: &TargetName,
     repository: &Repository,
     grace_s: u64,
     all: bool,
-) -> Result<Option<Collection>> {
+) -> Result<Collected> {
     let root = repository.root().await?;
     let is_ours = backups.own_volume(&root).is_some();
     let plan = plan(&backups.cluster.catalogue(), (name, repository.id()), &root, is_ours, all)?;
     let protected = match plan {
-        Plan::Skip => return Ok(None),
+        Plan::Skip => return Ok(Collected::default()),
         Plan::KeepLog => true,
         Plan::ExpireLogUnlessProtected(volume) => {
             retention::may_be_protected(backups, repository, volume).await?
-                || is_protected_by_a_copy(backups, repository, volume).await?
+                || backups.may_be_of_a_copy(volume, repository, is_protected_by_a_copy).await?
         }
     };
-    let force = all && root.owner.is_some();
-    Ok(Some(Collection { grace_ms: grace_s.saturating_mul(1000), protected, force }))
+    let (grace_ms, force) = (grace_s.saturating_mul(1000), all && root.owner.is_some());
+    collect(repository, Collection { grace_ms, protected, force }).await
 }
 
 /// How a stored volume is collected.

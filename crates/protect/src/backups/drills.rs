@@ -11,7 +11,7 @@ use holdfast_local::clock::now_ms;
 use holdfast_meta::{
     BackupChange, Catalogue, DrillChange, DrillSuccess, Snapshot, TargetName, Volume,
 };
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_types::VolumeId;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -162,16 +162,14 @@ impl Drill {
         let catalogue = self.backups.cluster.catalogue();
         let (backup, snapshot) = self.plan(&catalogue, &root)?;
         if let Some((snapshot, volume)) = snapshot.zip(catalogue.volume(self.volume)) {
-            let near = catalogue.engine_node(volume).unwrap_or(self.backups.cluster.me.id);
-            return self.open_view(backup, (snapshot, volume), near).await.map(|()| None);
+            return self.open_view(backup, snapshot, volume).await.map(|()| None);
         }
         // A newer backup may just have replaced the snapshot.
         let newest = self.open().await?.root().await?.newest_backup().map(|it| it.id);
         if newest.is_some_and(|it| it != backup) {
-            Ok(None)
-        } else {
-            self.restore(backup, None).await
+            return Ok(None);
         }
+        self.restore(backup, None).await
     }
 
     /// The id of the backup to restore, and the snapshot to compare it with.
@@ -197,13 +195,9 @@ impl Drill {
     }
 
     /// Hands the drill to the engine of a new view. A snapshot that is deleted meanwhile is no failure.
-    async fn open_view(
-        &self,
-        backup: u64,
-        (snapshot, volume): (&Snapshot, &Volume),
-        near: NodeId,
-    ) -> Result<()> {
+    async fn open_view(&self, backup: u64, snapshot: &Snapshot, volume: &Volume) -> Result<()> {
         let cluster = &self.backups.cluster;
+        let near = cluster.catalogue().engine_node(volume).unwrap_or(cluster.me.id);
         let begun = match snapshot_view_of(cluster, snapshot, volume, near).await {
             Ok(view) => {
                 let compare = self.command(DrillChange::Compare(Box::new(view), backup));

@@ -8,7 +8,7 @@ mod plan;
 
 use super::{Backups, Stamp, protect, rollback, settings, uninterrupted};
 use holdfast_backup::{Error, Repository, Result, Rivals};
-use holdfast_meta::{BackupChange, Catalogue, FeatureLevel, TargetName, Volume};
+use holdfast_meta::{BackupChange, Catalogue, TargetName, Volume};
 use holdfast_types::VolumeId;
 use plan::{Baseline, Finding, Question, Step, running_jobs};
 use serde_json::Value;
@@ -118,9 +118,7 @@ impl Backups {
             }
             Step::Move(line) => self.move_to(latest, target, line).await?,
             Step::Split(rivals) => {
-                let (backups, volume, target) = (self.clone(), latest.clone(), target.clone());
-                let split =
-                    async move { backups.split(&volume, &target, &repository, &rivals).await };
+                let split = self.clone().split(latest.clone(), target.clone(), repository, rivals);
                 uninterrupted(split).await??;
             }
             Step::Yield => drop(memories.lock().insert(key, Memory::Yielded)),
@@ -131,22 +129,22 @@ impl Backups {
     }
 
     async fn split(
-        &self,
-        volume: &Volume,
-        target: &TargetName,
-        repository: &Repository,
-        rivals: &Rivals,
+        self,
+        volume: Volume,
+        target: TargetName,
+        repository: Repository,
+        rivals: Rivals,
     ) -> Result<()> {
         // The volume leaves a shared history first. In the other order, a crash would make it take
         // the other line for its own.
         if rivals.use_history(volume.backup_history()) {
             let cause = "another copy of this cluster has added states to its backups";
-            rollback::branch(self, volume, 0, cause).await?;
-            rollback::latest(self).await?;
+            rollback::branch(&self, &volume, 0, cause).await?;
+            rollback::latest(&self).await?;
         }
-        let (line, as_of) = (VolumeId::random(), Stamp::now(self));
-        let restore = |stored: &mut Value| settings::update(stored, volume, target, &as_of);
-        if !repository.split(self.owner(volume.id), rivals, line, restore).await? {
+        let (line, as_of) = (VolumeId::random(), Stamp::now(&self));
+        let restore = |stored: &mut Value| settings::update(stored, &volume, &target, &as_of);
+        if !repository.split(self.owner(volume.id), &rivals, line, restore).await? {
             return Ok(());
         }
         self.cluster.events.record(format!(
@@ -154,9 +152,9 @@ impl Backups {
              copy's states are the stored volume {line} from now on",
             volume.name
         ));
-        if protect::wanted(volume) == Some(target) {
+        if protect::wanted(&volume) == Some(&target) {
             // If this fails, the shipper finds the fence with its next object.
-            self.request_base(volume).await;
+            self.request_base(&volume).await;
         }
         Ok(())
     }
@@ -187,9 +185,7 @@ impl Backups {
             lines.extend((!opened.repository(line).line().await?.root.is_empty()).then_some(line));
         }
         let mut is_settled = root.first_line().is_none();
-        if volume.other_lines(target) != lines
-            && self.cluster.catalogue().feature_level() >= FeatureLevel::V9
-        {
+        if plan::needs_note(&self.cluster.catalogue(), volume.other_lines(target), &lines) {
             let (target, lines) = (target.clone(), lines.clone());
             is_settled &=
                 self.propose(BackupChange::NoteLines { volume: id, target, lines }).await.is_ok();

@@ -130,8 +130,9 @@ async fn visit(backups: &Backups, target: &TargetName, id: VolumeId) -> Result<V
     let (visit, rival) = judge(backups, target, &root, &now);
     let Some(volume) = rival else { return Ok(visit) };
     let (repository, name) = (opened.repository(volume.repository(target)), &volume.name);
+    let is_of_a_copy = |own: &Root| settings::are_of_a_copy(own, &volume);
     if is_mistaken_for_successor(&root, &*repository.root().await?, &volume)
-        && !settings::may_be_of_a_copy(backups, &volume, &repository).await?
+        && !backups.may_be_of_a_copy(volume.id, &repository, is_of_a_copy).await?
     {
         let restate = |it: &mut serde_json::Value| settings::update(it, &volume, target, &now);
         repository.update_settings(backups.owner(volume.id), restate).await?;

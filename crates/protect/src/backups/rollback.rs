@@ -4,9 +4,9 @@
 use super::{Backups, Engine, protect, start};
 use futures_util::future::join_all;
 use holdfast_backup::{Error, NewBackup, Owner, Reached, Repository, Result, Root};
-use holdfast_cluster::PROPOSE_MAX;
+use holdfast_cluster::{PROPOSE_MAX, peer::SurvivingState};
 use holdfast_local::clock::now_ms;
-use holdfast_meta::{BackupChange, Catalogue, FeatureLevel, ReplicaMember, TargetName, Volume};
+use holdfast_meta::{BackupChange, Catalogue, FeatureLevel, Stripe, TargetName, Volume};
 use holdfast_types::{Epoch, HistoryId, VolumeId};
 use std::sync::Arc;
 
@@ -45,6 +45,20 @@ impl Backups {
             return Ok(Some(true));
         }
         self.lacks_states(id, repository).await
+    }
+
+    /// Whether another copy of this cluster may continue what `repository` holds. If `judge` cannot
+    /// tell from the root, the answer is whether the volume is known to be behind.
+    pub(super) async fn may_be_of_a_copy(
+        &self,
+        id: VolumeId,
+        repository: &Repository,
+        judge: impl FnOnce(&Root) -> Option<bool>,
+    ) -> Result<bool> {
+        let Some(verdict) = judge(&*repository.root().await?) else {
+            return Ok(self.is_behind(id, repository).await? == Some(true));
+        };
+        Ok(verdict)
     }
 }
 
@@ -199,17 +213,19 @@ pub(super) fn known_position(catalogue: &Catalogue, id: VolumeId) -> u64 {
 async fn present_position(backups: &Backups, catalogue: &Catalogue, id: VolumeId) -> Option<u64> {
     let (cluster, mut position) = (&backups.cluster, 0);
     for stripe in &catalogue.volume(id)?.stripes {
-        let voters = &stripe.set.members;
-        let ask = |it: &ReplicaMember| cluster.surviving_state(it.node, stripe.id, it.replica);
-        let asked: Vec<_> = voters.iter().map(ask).collect();
-        let mut states: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-        states.retain(|it| it.history == stripe.history && !it.damaged && !it.mixed);
-        if states.len() <= voters.len() / 2 {
-            return None;
-        }
-        position += stripe.id.place().position(states.iter().map(|it| it.last.lsn).max()?);
+        let voters = stripe.set.members.iter();
+        let asked: Vec<_> =
+            voters.map(|it| cluster.surviving_state(it.node, stripe.id, it.replica)).collect();
+        position += stripe_position(stripe, join_all(asked).await.into_iter().flatten().collect())?;
     }
     Some(position)
+}
+
+/// The stripe's share of [`present_position`], from the `states` of the voters that have answered.
+fn stripe_position(stripe: &Stripe, mut states: Vec<SurvivingState>) -> Option<u64> {
+    states.retain(|it| it.history == stripe.history && !it.damaged && !it.mixed);
+    let last = states.iter().map(|it| it.last.lsn).max()?;
+    (states.len() > stripe.set.members.len() / 2).then(|| stripe.id.place().position(last))
 }
 
 /// A catalogue that has every change from before the target was read.

@@ -3,7 +3,7 @@
 use super::{Backups, Stamp};
 use crate::schedules;
 use holdfast_api::types::{StoredSchedule, StoredSettings};
-use holdfast_backup::{Repository, Result, Root};
+use holdfast_backup::{Result, Root, Timeline};
 use holdfast_cluster::{
     runner::{Controller, Next, Schedule},
     volume_settings::to_stored,
@@ -174,8 +174,9 @@ async fn store(
         let repository = backups.repository(volume, target).await?;
         let root = repository.root().await?;
         outcome.lock().0 = Stamp::of(&root.settings);
+        let judge = |root: &Root| are_of_a_copy(root, volume);
         if cause(&root.settings, wanted, as_of, last).is_none()
-            || may_be_of_a_copy(backups, volume, &repository).await?
+            || backups.may_be_of_a_copy(volume.id, &repository, judge).await?
         {
             return Ok(());
         }
@@ -197,15 +198,13 @@ async fn store(
     Some(stamp)
 }
 
-/// Whether the stored settings describe states that another copy of this cluster may continue.
-pub(super) async fn may_be_of_a_copy(
-    backups: &Backups,
-    volume: &Volume,
-    repository: &Repository,
-) -> Result<bool> {
-    Ok(repository.root().await?.moved_to(volume.backup_history()).is_some()
-        || volume.recovered_ms().is_none()
-            && backups.is_behind(volume.id, repository).await? == Some(true))
+/// Whether the settings in `root` describe states that another copy of this cluster may continue, or
+/// `None` if that depends on whether the volume is behind.
+pub(super) fn are_of_a_copy(root: &Root, volume: &Volume) -> Option<bool> {
+    match root.moved_to(volume.backup_history()) {
+        Some(_) => Some(true),
+        None => volume.recovered_ms().is_some().then_some(false),
+    }
 }
 
 pub(super) fn is_live(volume: &Volume) -> bool {
@@ -260,19 +259,23 @@ pub(super) async fn note_protection(
     keep_s: Option<u64>,
 ) -> Result<()> {
     let repository = backups.repository(volume, target).await?;
-    if keep_s.is_some() && may_be_of_a_copy(backups, volume, &repository).await? {
+    let judge = |root: &Root| are_of_a_copy(root, volume);
+    if keep_s.is_some() && backups.may_be_of_a_copy(volume.id, &repository, judge).await? {
         return Ok(());
     }
     let now = Stamp::now(backups);
-    let change = |stored: &mut Value| {
-        if stored.is_object() && stored[PROTECTION].is_null() != keep_s.is_none() {
-            stored[PROTECTION] = keep_s.into();
-            if stored[Stamp::KEY].is_object() {
-                stored[Stamp::KEY] = json!(now.amending(Stamp::of(stored)));
-            }
-        }
-    };
+    let change = |stored: &mut Value| set_protection(stored, keep_s, &now);
     repository.update_settings(backups.owner(volume.id), change).await
+}
+
+/// Changes `stored` only if the protection has begun or ended.
+fn set_protection(stored: &mut Value, keep_s: Option<u64>, now: &Stamp) {
+    if stored.is_object() && stored[PROTECTION].is_null() != keep_s.is_none() {
+        stored[PROTECTION] = keep_s.into();
+        if stored[Stamp::KEY].is_object() {
+            stored[Stamp::KEY] = json!(now.amending(Stamp::of(stored)));
+        }
+    }
 }
 
 /// Records that a restore has given `name` back to the data of a repository, because the restored
@@ -280,21 +283,26 @@ pub(super) async fn note_protection(
 /// must precede the volume's creation, so that the volume's own positions follow it.
 pub(super) async fn note_restored(
     backups: &Backups,
-    repository: &Repository,
-    root: &Root,
+    timeline: &Timeline,
     name: &str,
     as_of: &Stamp,
 ) -> Result<()> {
-    // With the label, the position would also say that the volume has its claim back.
-    let applies = |it: &Value| it["name"] == name && it["labels"][CLAIM_LABEL].is_null();
-    let owner = root.owner.filter(|it| *it == backups.owner(it.volume) && applies(&root.settings));
-    let Some(owner) = owner else { return Ok(()) };
+    let own = backups.own_volume(&timeline.root);
+    let Some(volume) = own.filter(|_| is_renewable(&timeline.root.settings, name)) else {
+        return Ok(());
+    };
     let advance = |stored: &mut Value| {
-        if applies(stored) {
+        if is_renewable(stored, name) {
             stored[Stamp::KEY] = json!(as_of.renewing(&Stamp::of(stored)));
         }
     };
-    repository.update_settings(owner, advance).await
+    timeline.repository().update_settings(backups.owner(volume), advance).await
+}
+
+/// Whether a restore as `name` advances the position of the `stored` settings. With the claim's label,
+/// the position would also say that the volume has its claim back.
+fn is_renewable(stored: &Value, name: &str) -> bool {
+    stored["name"] == name && stored["labels"][CLAIM_LABEL].is_null()
 }
 
 fn stored_schedules(

@@ -10,7 +10,7 @@ use holdfast_cluster::{
     peer::{PeerQuery, PeerResponse, SpaceQuery, SpaceResponse},
 };
 use holdfast_local::space::by_drive;
-use holdfast_meta::{Catalogue, StripeRef, Volume};
+use holdfast_meta::{Catalogue, ReplicaState, StripeRef, Volume};
 use holdfast_replica::Deletion;
 use holdfast_types::{ReplicaId, VolumeId, advice};
 use holdfast_volumes::{
@@ -156,12 +156,9 @@ pub(super) fn is_related(stored: &Stored, volume: &Volume) -> bool {
 /// Whether a volume in the trash may have data that its target lacks. Any doubt counts as a change.
 async fn has_later_changes(opened: &Opened<'_>, stored: &Stored, volume: &Volume) -> bool {
     let (cluster, id) = (opened.cluster, volume.repository(&opened.name));
-    let other = match id == stored.timeline.id() {
-        true => None,
-        false => opened.find(&id.to_string(), |_| true).await.ok(),
-    };
-    let own =
-        other.as_ref().or((id == stored.timeline.id()).then_some(stored)).map(|it| &it.timeline);
+    let is_same = id == stored.timeline.id();
+    let other = if is_same { None } else { opened.find(&id.to_string(), |_| true).await.ok() };
+    let own = other.as_ref().or(is_same.then_some(stored)).map(|it| &it.timeline);
     if own.is_some_and(|it| detached::is_shipped(volume, it)) {
         return false;
     }
@@ -182,17 +179,38 @@ fn has_stored_base(catalogue: &Catalogue, volume: &Volume, own: Option<&Timeline
 /// Whether a majority of the voters has applied its whole log, and holds no data beyond its snapshots.
 async fn has_no_own_data(cluster: &Cluster, stripe: StripeRef<'_>) -> bool {
     let states = cluster.replica_states(stripe.id, stripe.set.members.clone()).await;
-    let is_settled = |replica| {
-        states.iter().any(|it| it.replica == replica && it.intact && it.commit == it.last)
-    };
     let ask = async |node, disk| {
         let deletion = Deletion { heads: vec![stripe.id], ..Deletion::default() };
         let query = PeerQuery::SharedSpace(SpaceQuery::Freed(disk, deletion));
         let answer = tokio::time::timeout(COMPARE_MAX, cluster.query(node, query, COMPARE_MAX));
         matches!(answer.await, Ok(Ok(PeerResponse::SharedSpace(SpaceResponse::Bytes(Some(0))))))
     };
-    let settled = stripe.set.members.iter().filter(|it| is_settled(it.replica));
+    let settled = stripe.set.members.iter().filter(|it| is_settled(&states, it.replica));
     let asked: Vec<_> = settled.map(|it| ask(it.node, it.disk)).collect();
-    let answers = join_all(asked).await;
-    2 * answers.len() > stripe.set.members.len() && !answers.contains(&false)
+    is_unanimous_majority(&join_all(asked).await, stripe.set.members.len())
+}
+
+fn is_settled(states: &[ReplicaState], replica: ReplicaId) -> bool {
+    states.iter().any(|it| it.replica == replica && it.intact && it.commit == it.last)
+}
+
+fn is_unanimous_majority(answers: &[bool], voters: usize) -> bool {
+    2 * answers.len() > voters && !answers.contains(&false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_majority_must_answer_and_nobody_may_disagree() {
+        for (answers, voters, expected) in [
+            (&[true, true][..], 3, true),
+            (&[true, true, false], 3, false),
+            (&[true], 2, false),
+            (&[], 0, false),
+        ] {
+            assert_eq!(is_unanimous_majority(answers, voters), expected);
+        }
+    }
 }

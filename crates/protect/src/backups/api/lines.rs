@@ -49,7 +49,7 @@ fn check_state(stored: &Stored, request: &RestoreVolume, is_other: bool) -> Resu
         let remedy = "choose another time, or give that id instead; see `holdfast backup list`";
         return Err(conflict(message, remedy));
     }
-    if request.standby && stored.repository.id() != id {
+    if request.standby && stored.timeline.repository().id() != id {
         let message = format!("stored volume {id} has had no backup since it left another line");
         let remedy = "make a backup in its cluster first, or restore it without a standby";
         return Err(conflict(message, remedy));
@@ -87,25 +87,16 @@ fn unknown_backup(opened: &Opened<'_>, stored: &Stored) -> Option<String> {
     })
 }
 
-/// Refuses to delete another line's backup by the name of this cluster's volume.
-pub(super) async fn check_deletion(
-    opened: &Opened<'_>,
-    stored: &Stored,
-    (volume, name): (&str, &str),
-) -> Result<(), ErrorBody> {
-    let meant = opened.local_repository(volume).filter(|_| volume.parse::<VolumeId>().is_err());
-    if !is_other_line(opened, stored, meant).await? {
-        return Ok(());
-    }
-    let id = stored.timeline.id();
+/// The refusal to delete a backup of the other line `id` by the name of this cluster's volume.
+pub(super) fn undeletable(id: VolumeId, name: &str) -> ErrorBody {
     let message =
         format!("backup {name} belongs to {id}, which another copy of the cluster continues");
     let remedy = format!("check `holdfast backup list`; to delete it, name it as {id}@{name}");
-    Err(conflict(message, remedy))
+    conflict(message, remedy)
 }
 
 /// Whether `stored` and `meant` are different lines of one volume.
-async fn is_other_line(
+pub(super) async fn is_other_line(
     opened: &Opened<'_>,
     stored: &Stored,
     meant: Option<VolumeId>,

@@ -9,7 +9,7 @@ use crate::{
         Backups,
         inflow::plan::{is_released, wants_promotion},
     },
-    schedules::api::missing::{FormerSettings, SET_AGAIN},
+    schedules::api::missing::FormerSettings,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, PromoteStandby, Promotion, ResolveVolume};
 use holdfast_backup::Held;
@@ -129,8 +129,7 @@ impl Standby<'_> {
         let mut retry = Retry::backoff(POLL_INTERVAL, 10 * POLL_INTERVAL).pausing_first();
         loop {
             let mut found = self.assess().await?;
-            let is_worth_waiting = found.prediction.complete && found.delay.is_some();
-            if !is_worth_waiting || patience.is_some_and(|it| started.elapsed() >= it) {
+            if !found.is_worth_waiting(started.elapsed(), patience) {
                 return Ok(found);
             }
             if let Some(cause) = stall.observe(self.ask(BackupQuery::Flush(self.volume.id)).await) {
@@ -164,13 +163,7 @@ impl Standby<'_> {
         let has_taken_over = volume.repository(&self.inflow.target) == self.inflow.repository;
         let stored = if has_taken_over { self.stored().await.ok() } else { None };
         let held_ms = volume.backups.copied.as_ref().map(|it| it.time_ms);
-        let mut result = plan::result(held_ms, stored.as_ref());
-        if !has_taken_over {
-            result.summary += &format!(
-                ". It has not taken its backups over, so the old cluster can still write to them, \
-                 and this volume needs backups and protection of its own; {SET_AGAIN}"
-            );
-        }
+        let mut result = plan::result(held_ms, stored.as_ref(), has_taken_over);
         let missing = former.missing(&self.cluster.catalogue(), &volume);
         result.summary.extend(missing.map(|it| format!("; {it}")));
         Ok(result)

@@ -55,8 +55,8 @@ pub async fn restore(
     let planned = Box::pin(observe_and_plan(opened, &request, false)).await?;
     let Planned { name, stored, preview, .. } = &planned;
     let (cluster, catalogue) = (opened.cluster, opened.cluster.catalogue());
-    let deleted =
-        catalogue.trash().find(|it| it.repository(&opened.name) == stored.repository.id());
+    let source = stored.timeline.repository().id();
+    let deleted = catalogue.trash().find(|it| it.repository(&opened.name) == source);
     let former = FormerSettings::stored(&opened.name, &stored_settings(&stored.timeline.root))
         .with_trashed(deleted);
     let notice = match &planned.step {
@@ -139,7 +139,7 @@ fn facts<'a>(
     Ok(Facts {
         catalogue,
         target: opened.name.clone(),
-        repository: stored.repository.id(),
+        repository: stored.timeline.repository().id(),
         primary: backups.own_volume(root),
         point: serde_json::json!(point).to_string(),
         size_bytes: point.size_bytes,
@@ -213,14 +213,14 @@ async fn demote(
     let label = SnapshotLabel { name: Some(errors::parse(&snapshot)?), ..SnapshotLabel::default() };
     let taken = take_snapshot(cluster, &[volume], &label).await;
     taken.map_err(|it| snapshots::api::failed(cluster, it))?;
-    let (target, repository) = (opened.name.clone(), stored.repository.id());
+    let (target, repository) = (opened.name.clone(), stored.timeline.repository().id());
     propose(opened.backups, BackupChange::Demote { volume, target, repository }).await?;
     wait_for_marker(opened, name.as_str()).await;
     let notice =
         format!("is a standby now, and snapshot {name}@{snapshot} keeps its previous contents");
     opened.backups.note(name, &notice);
     for command in commands {
-        cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+        errors::propose(cluster, command).await?;
     }
     Ok(format!("volume {name} {notice}"))
 }
@@ -237,8 +237,7 @@ async fn record_succession(
     if opened.writable().is_err() || stored.timeline.uncertainty().is_some() {
         return None;
     }
-    let note =
-        note_restored(opened.backups, &stored.repository, &stored.timeline.root, name, as_of);
+    let note = note_restored(opened.backups, &stored.timeline, name, as_of);
     let is_noted = matches!(timeout(SUCCESSION_MAX, note).await, Ok(Ok(())));
     (!is_noted).then(|| {
         format!("the target has not recorded which volume is now named {name}; back it up soon")

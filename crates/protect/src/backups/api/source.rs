@@ -13,6 +13,7 @@ use holdfast_cluster::{
 };
 use holdfast_local::clock::{format_time, now_ms};
 use holdfast_meta::Volume;
+use holdfast_types::VolumeId;
 use holdfast_volumes::creation;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -41,8 +42,8 @@ pub(super) async fn choose(
     let stored = opened.find(&request.source, has).await?;
     opened.check_rename(&request.source, &stored, backup.as_deref(), *at_ms).await?;
     let doubts = creation::both(lines::check(opened, &stored, request).await?, doubts(&stored));
-    if at_ms.is_some() {
-        check_cluster(opened, &stored, request).await?;
+    if at_ms.is_some() && !is_own(opened, &request.source, stored.timeline.id()) {
+        check_cluster(&stored::list(opened, Some(request.source.clone())).await?, *at_ms)?;
     }
     Ok((stored, doubts))
 }
@@ -54,27 +55,20 @@ fn doubts(stored: &Stored) -> Option<String> {
     creation::both(stored.timeline.uncertainty().map(damage), stored.unread.map(unread))
 }
 
-/// Refuses a point-in-time restore by name if several clusters had a volume of that name at that
-/// time. It might otherwise restore the copy from a disaster recovery test.
-async fn check_cluster(
-    opened: &Opened<'_>,
-    stored: &Stored,
-    request: &RestoreVolume,
-) -> Result<(), ErrorBody> {
-    let (catalogue, id) = (opened.cluster.catalogue(), stored.timeline.id());
-    let is_own = |it: &Volume| {
+/// Whether this cluster's volume `source` writes to the stored volume `id`, or is copied from it.
+fn is_own(opened: &Opened<'_>, source: &str, id: VolumeId) -> bool {
+    opened.cluster.catalogue().find_volume(source).is_some_and(|it| {
         it.repository(&opened.name) == id
             || it.stored_inflow().is_some_and(|it| it.repository == id)
-    };
-    if catalogue.find_volume(&request.source).is_some_and(is_own) {
-        return Ok(());
-    }
-    let namesakes = stored::list(opened, Some(request.source.clone())).await?;
-    let lines = StoredVolume::divergence(&namesakes, None, request.at_ms);
-    match StoredVolume::ambiguity(&namesakes, None, request.at_ms).or(lines) {
-        Some(message) => Err(conflict(message, "give one of these ids instead of the name")),
-        None => Ok(()),
-    }
+    })
+}
+
+/// Refuses a point-in-time restore by name if several clusters had a volume of that name at that
+/// time. It might otherwise restore the copy from a disaster recovery test.
+fn check_cluster(namesakes: &[StoredVolume], at_ms: Option<u64>) -> Result<(), ErrorBody> {
+    let lines = StoredVolume::divergence(namesakes, None, at_ms);
+    let doubt = StoredVolume::ambiguity(namesakes, None, at_ms).or(lines);
+    doubt.map_or(Ok(()), |it| Err(conflict(it, "give one of these ids instead of the name")))
 }
 
 /// If `source` is a protected volume of this cluster, asks its shipper to upload all writes up to

@@ -1,10 +1,10 @@
 //! Finds, lists and deletes what a target holds.
 
-use super::{Opened, conflict, failed, invalid, open, propose};
+use super::{Opened, conflict, failed, invalid, lines, open, propose};
 use crate::backups::{Backups, stored_settings};
 use futures_util::{StreamExt as _, stream};
 use holdfast_api::types::{BackupStatus, ErrorBody, ErrorCode, Reason, StoredVolume, TimeSpan};
-use holdfast_backup::{Backup, Check, Error, Purpose, Repository, Timeline};
+use holdfast_backup::{Backup, Check, Error, Purpose, Timeline};
 use holdfast_cluster::api::errors;
 use holdfast_meta::{BackupChange, BackupJob, BackupKind, Catalogue, TargetName, Volume};
 use holdfast_types::VolumeId;
@@ -23,7 +23,6 @@ type Listed = Vec<(VolumeId, Result<Stored, Error>)>;
 /// A repository and its current contents.
 pub(super) struct Stored {
     pub(super) target: TargetName,
-    pub(super) repository: Repository,
     pub(super) timeline: Timeline,
     /// A repository that the search for a name could not read.
     pub(super) unread: Option<VolumeId>,
@@ -44,16 +43,14 @@ impl Stored {
 
     /// Selects the section of the line that satisfies `has`, if one does.
     fn having(self, has: impl Fn(&Timeline) -> bool) -> Self {
-        let timeline = self.timeline.section(has).clone();
-        Self { repository: timeline.repository().clone(), timeline, ..self }
+        Self { timeline: self.timeline.section(has).clone(), ..self }
     }
 }
 
 impl Opened<'_> {
     pub(super) async fn read(&self, id: VolumeId) -> Result<Stored, Error> {
         let timeline = self.target.repository(id).line().await?;
-        let (target, repository) = (self.name.clone(), timeline.repository().clone());
-        Ok(Stored { target, repository, timeline, unread: None })
+        Ok(Stored { target: self.name.clone(), timeline, unread: None })
     }
 
     /// Reads the repositories that have the name or id `volume`, or all. An unreadable repository
@@ -100,13 +97,8 @@ impl Opened<'_> {
         let local = self.local_repository(volume);
         if let Some(id) = local {
             let stored = self.read(id).await.map_err(failed)?.having(&has);
-            if !stored.timeline.root.is_empty() && has(&stored.timeline) {
+            if ends_search(&stored.timeline, &has)? {
                 return Ok(stored);
-            }
-            // A lost object may have held the match, so another volume of the same name must not be
-            // substituted.
-            if let Some(error) = stored.timeline.uncertainty() {
-                return Err(failed(error));
             }
         }
         let (mut found, mut unreadable) = (Vec::new(), None);
@@ -119,12 +111,9 @@ impl Opened<'_> {
         }
         let (mut matching, others): (Vec<_>, Vec<_>) =
             found.into_iter().partition(|it| has(&it.timeline));
-        // A backup keeps the id that it was made under, even if its line has got another one since.
-        if let ([], [named], Ok(_)) = (&matching[..], &others[..], volume.parse::<VolumeId>()) {
-            for line in named.timeline.root.other_lines().collect::<Vec<_>>() {
-                let stored = self.read(line).await.map_err(failed)?.having(&has);
-                matching.extend(has(&stored.timeline).then_some(stored));
-            }
+        for line in further_lines(volume, &matching, &others) {
+            let stored = self.read(line).await.map_err(failed)?.having(&has);
+            matching.extend(has(&stored.timeline).then_some(stored));
         }
         self.choose(volume, local, (matching, others), unreadable)
     }
@@ -182,6 +171,24 @@ impl Opened<'_> {
         let stored = self.find(volume, |timeline| timeline.root.backup(name).is_some()).await?;
         let backup = stored.timeline.root.backup(name).cloned();
         Ok((stored, backup.ok_or_else(|| not_found(&self.name, &format!("backup {text}")))?))
+    }
+}
+
+/// Whether the `own` timeline of this cluster's volume is the match. A lost object may have held the
+/// match, so another volume of the same name must not be substituted then.
+fn ends_search(own: &Timeline, has: impl Fn(&Timeline) -> bool) -> Result<bool, ErrorBody> {
+    if !own.root.is_empty() && has(own) {
+        return Ok(true);
+    }
+    own.uncertainty().map_or(Ok(false), |error| Err(failed(error)))
+}
+
+/// The lines to search if the id `volume` has no match. A backup keeps the id that it was made under,
+/// even if its line has got another one since.
+fn further_lines(volume: &str, matching: &[Stored], others: &[Stored]) -> Vec<VolumeId> {
+    match (matching, others, volume.parse::<VolumeId>()) {
+        ([], [named], Ok(_)) => named.timeline.root.other_lines().collect(),
+        _ => Vec::new(),
     }
 }
 
@@ -422,8 +429,12 @@ async fn cancel(backups: &Backups, target: &TargetName, running: Running) -> Res
 async fn delete_complete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorBody> {
     opened.writable()?;
     let (stored, backup) = opened.find_only_backup(text).await?;
-    let (backups, id) = (opened.backups, stored.repository.id());
-    super::lines::check_deletion(opened, &stored, split(text)?).await?;
+    let (backups, id) = (opened.backups, stored.timeline.repository().id());
+    let (volume, name) = split(text)?;
+    let meant = opened.local_repository(volume).filter(|_| volume.parse::<VolumeId>().is_err());
+    if lines::is_other_line(opened, &stored, meant).await? {
+        return Err(lines::undeletable(stored.timeline.id(), name));
+    }
     check_unrepeated(opened, text, stored.timeline.id(), backup.taken_ms).await?;
     let repository = opened.target.with_half_reserve().repository(id);
     repository.delete_backup(backup.id).await.map_err(failed)?;

@@ -11,11 +11,12 @@ use holdfast_types::VolumeId;
 
 pub async fn backup(opened: &Opened<'_>, text: &str) -> Result<BackupVerified, ErrorBody> {
     let (stored, backup) = opened.find_only_backup(text).await?;
-    let image = Image::open(&stored.repository, (&backup).into()).await.map_err(failed)?;
+    let repository = stored.timeline.repository();
+    let image = Image::open(repository, (&backup).into()).await.map_err(failed)?;
     let verified = image.verify().await.map_err(failed)?;
     if let Some(reading) = follow_up(verified.problems.is_empty(), &stored.timeline) {
         let check = Check { reading, ..Check::default() };
-        opened.backups.check_or_log(&opened.name, stored.repository.id(), check).await;
+        opened.backups.check_or_log(&opened.name, repository.id(), check).await;
     }
     let data_bytes = verified.data_bytes.min(backup.size_bytes);
     Ok(BackupVerified { data_bytes, problems: verified.problems.into_iter().collect() })
@@ -89,7 +90,8 @@ async fn find(opened: &Opened<'_>, volume: &str) -> Result<VolumeId, ErrorBody> 
         return Ok(id);
     }
     let stored = opened.find(volume, |_| true).await?;
-    opened.check_rename(volume, &stored, None, None).await.map(|()| stored.repository.id())
+    opened.check_rename(volume, &stored, None, None).await?;
+    Ok(stored.timeline.repository().id())
 }
 
 #[cfg(test)]

@@ -4,6 +4,10 @@
 use holdfast_backup::{Held, Position};
 use holdfast_meta::{Inflow, InflowGuard, InflowStage, Volume};
 use holdfast_types::SnapshotId;
+use std::time::Duration;
+
+/// How often the catalogue learns a standby's position in the log. The marker has the current one.
+const ADVANCE_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(crate) fn wants_promotion(volume: &Volume) -> bool {
     volume.inflow().is_some_and(|it| matches!(it.stage, InflowStage::Standby { promote: true, .. }))
@@ -57,6 +61,11 @@ pub(super) fn resumption((id, marked): (SnapshotId, Inflow)) -> Option<(Held, Op
     Some((held, (held.position != Position::Unknown).then_some(id)))
 }
 
+/// Whether the catalogue must learn a newly marked `position`. It learned the last one `since` ago.
+pub(super) fn is_advance_due(position: Position, since: Option<Duration>) -> bool {
+    !matches!(position, Position::Log { .. }) || since.is_none_or(|it| it >= ADVANCE_INTERVAL)
+}
+
 /// What a standby does in one round.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Round {
@@ -82,6 +91,13 @@ pub(super) fn round(
 mod tests {
     use super::*;
     use InflowGuard::{Doubtful, Marked, Released, Resumed, Unmarked};
+
+    #[test]
+    fn the_catalogue_learns_every_backup_at_once() {
+        for since in [None, Some(Duration::ZERO), Some(ADVANCE_INTERVAL)] {
+            assert!(is_advance_due(Position::Backup(1), since));
+        }
+    }
 
     #[test]
     fn a_standby_polls_until_it_is_promoted() {

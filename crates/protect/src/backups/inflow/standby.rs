@@ -13,8 +13,6 @@ use holdfast_types::{Epoch, HistoryId, VolumeId};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 
-/// How often the catalogue learns a standby's position in the log. The marker has the current one.
-const ADVANCE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a standby waits for its engine to grow.
 const GROW_MAX: Duration = Duration::from_secs(30);
 /// The timeout for reading the root when a promotion can proceed without it.
@@ -175,21 +173,20 @@ impl Standby for Task<'_> {
 
     fn store(&self, held: Held) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            match held.position {
-                position if !self.is_marked => self.advance(stage(position)).await,
-                // The last marker stays valid during the copy.
-                Position::Unknown => Ok(()),
-                _ => {
-                    self.mark(stage(held)).await?;
-                    let is_recent =
-                        self.advanced.lock().is_some_and(|at| at.elapsed() < ADVANCE_INTERVAL);
-                    if !is_recent || !matches!(held.position, Position::Log { .. }) {
-                        self.advance(stage(held)).await?;
-                        *self.advanced.lock() = Some(Instant::now());
-                    }
-                    Ok(())
-                }
+            if !self.is_marked {
+                return self.advance(stage(held.position)).await;
             }
+            // The last marker stays valid during the copy.
+            if held.position == Position::Unknown {
+                return Ok(());
+            }
+            self.mark(stage(held)).await?;
+            let since = self.advanced.lock().map(|at| at.elapsed());
+            if plan::is_advance_due(held.position, since) {
+                self.advance(stage(held)).await?;
+                *self.advanced.lock() = Some(Instant::now());
+            }
+            Ok(())
         })
     }
 }

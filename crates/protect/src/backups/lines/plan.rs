@@ -160,6 +160,11 @@ pub(super) fn step<R>(
     }
 }
 
+/// Whether the `found` other lines must replace the `recorded` ones, and the catalogue can hold them.
+pub(super) fn needs_note(catalogue: &Catalogue, recorded: &[VolumeId], found: &[VolumeId]) -> bool {
+    recorded != found && catalogue.feature_level() >= FeatureLevel::V9
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,7 @@
 //! Decides whether a standby is promoted, and says which writes it keeps. This module performs no I/O.
 
-use crate::{backups::stored_settings, schedules::api::missing::FormerSettings};
+use crate::backups::stored_settings;
+use crate::schedules::api::missing::{FormerSettings, SET_AGAIN};
 use holdfast_api::types::{ErrorBody, ErrorCode, Promotion, Reason};
 use holdfast_backup::{Held, Point, Position, Timeline, is_future};
 use holdfast_local::clock::{format_time, now_ms};
@@ -117,12 +118,19 @@ pub(super) struct Stored {
 
 /// What a promotion would keep if it takes over the stored volume.
 pub(super) struct Assessment {
-    pub(super) prediction: Promotion,
+    prediction: Promotion,
     remedy: Remedy,
     /// Why the standby does not have the predicted state yet, or `None` if it has.
     pub(super) delay: Option<String>,
     /// The source's settings, which the promoted volume replaces in the target.
     former: FormerSettings,
+}
+
+impl Assessment {
+    /// Whether the standby has yet to reach a lossless state, and the request has patience left.
+    pub(super) fn is_worth_waiting(&self, waited: Duration, patience: Option<Duration>) -> bool {
+        self.prediction.complete && self.delay.is_some() && patience.is_none_or(|it| waited < it)
+    }
 }
 
 /// `copied` must have been observed before the target was read.
@@ -209,8 +217,9 @@ pub(super) fn without_target(
 }
 
 /// Reports which writes a promotion has kept. The old cluster may have shipped more between the
-/// assessment and the fence. `stored` is absent unless the volume has taken it over.
-pub(super) fn result(held_ms: Option<u64>, stored: Option<&Stored>) -> Promotion {
+/// assessment and the fence. `is_owner` says whether the volume has taken its stored volume over, and
+/// `stored` is absent otherwise.
+pub(super) fn result(held_ms: Option<u64>, stored: Option<&Stored>, is_owner: bool) -> Promotion {
     if let Some(stored) = stored
         && let Some((until_ms, complete)) = stored.timeline.root.taken_over
         && held_ms.is_none_or(|held_ms| held_ms == until_ms)
@@ -220,7 +229,14 @@ pub(super) fn result(held_ms: Option<u64>, stored: Option<&Stored>) -> Promotion
         note_other_lines(stored, &mut result);
         return result;
     }
-    describe(true, held_ms.unwrap_or(0), false)
+    let mut result = describe(true, held_ms.unwrap_or(0), false);
+    if !is_owner {
+        result.summary += &format!(
+            ". It has not taken its backups over, so the old cluster can still write to them, and \
+             this volume needs backups and protection of its own; {SET_AGAIN}"
+        );
+    }
+    result
 }
 
 /// Names the lines of other copies of the old cluster. The target cannot tell which copy was in
@@ -300,6 +316,23 @@ mod tests {
             let found = Assessment { prediction, remedy: Remedy::Detach, delay, former };
             let plan = format!("{:?}", with_target("db", request(flags), found));
             assert!(plan.starts_with(expected), "{flags:?} {complete} {is_copying}: {plan}");
+        }
+    }
+
+    #[test]
+    fn a_request_waits_only_for_a_lossless_state_and_within_its_patience() {
+        let second = Duration::from_secs(1);
+        for (complete, is_copying, patience, expected) in [
+            (true, true, None, true),
+            (true, true, Some(2 * second), true),
+            (true, true, Some(second), false),
+            (true, false, None, false),
+            (false, true, None, false),
+        ] {
+            let (prediction, delay) = (describe(false, 1, complete), is_copying.then(String::new));
+            let former = FormerSettings::default();
+            let found = Assessment { prediction, remedy: Remedy::Detach, delay, former };
+            assert_eq!(found.is_worth_waiting(second, patience), expected);
         }
     }
 
