@@ -19,7 +19,8 @@ pub(super) async fn of(client: &Client, asked: Parameters) -> Result<(u64, u64),
     let replicas = asked.settings.replicas;
     let query = CapacityQuery {
         replicas,
-        min_replicas: asked.settings.min_replicas,
+        // `CreateVolume` lets every volume start degraded.
+        min_replicas: asked.settings.min_replicas.or(Some(1)),
         stripes: asked.stripes,
         tags: asked.settings.tags.map(|tags| tags.join(",")),
         zones: asked.settings.zones,
