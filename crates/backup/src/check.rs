@@ -9,7 +9,6 @@ pub(crate) mod trees;
 
 use crate::{
     Error, Repository, Result, Root, Timeline,
-    clock::Now,
     damage::{Damage, Fault, PROBLEMS_MAX, unless_unusable},
     pack::PackId,
 };
@@ -82,7 +81,7 @@ pub(crate) struct Selection {
 
 impl Selection {
     /// Separates the fault of an object from a failure of the store.
-    fn judge<T>(&self, read: Result<T>) -> Result<std::result::Result<T, Fault>> {
+    fn judge<T>(&self, read: Result<T>) -> Result<Result<T, Fault>> {
         if let Err(error @ Error::Unreadable(..)) = &read
             && self.unreadable.set(error.clone()).is_ok()
         {
@@ -181,9 +180,8 @@ async fn examine(
     };
     let cursor = hashes.as_ref().map_or(0, |it| it.end().wrapping_add(1));
     let mut names = suspects.clone();
-    names.extend(
-        root.damage.packs.iter().chain(&earlier.packs).map(|it| repository.pack_name(it.pack)),
-    );
+    let bad_packs = root.damage.packs.iter().chain(&earlier.packs);
+    names.extend(bad_packs.map(|it| repository.pack_name(it.pack)));
     for hole in timeline.holes.iter().chain(&earlier.holes) {
         let objects = log::within(&log, hole.before.next..hole.after.next);
         names.extend(objects.iter().map(|(number, _)| repository.log_name(*number)));
@@ -230,8 +228,7 @@ async fn record(
     is_last: bool,
 ) -> Result<bool> {
     let (repository, before) = (&examined.repository, &examined.root);
-    let (newest, now_ms) =
-        (repository.numbered_root().await?.0, Now::of(&*repository.target.host).latest_ms);
+    let (newest, now_ms) = (repository.numbered_root().await?.0, repository.target.latest_ms());
     let commit = |root: &mut Root| {
         let may_inherit = !found.damage.packs.is_empty()
             && root.live().any(|new| before.backups.iter().all(|it| it.id != new.id));
@@ -242,12 +239,8 @@ async fn record(
         // Force a commit, so that every reader learns of the lost root, including readers that have
         // cached it or never saw it. Skip this if no root is left at all, because the directory may
         // only have been moved.
-        if root
-            .damage
-            .roots
-            .get(&newest)
-            .is_some_and(|it| root.owner.is_some() || *it != Fault::Missing)
-        {
+        let fault = root.damage.roots.get(&newest);
+        if fault.is_some_and(|it| root.owner.is_some() || *it != Fault::Missing) {
             root.garbage += 1;
         }
         if accept_loss {

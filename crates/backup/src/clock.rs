@@ -76,6 +76,11 @@ impl Target {
         self.host.now_ms().min(self.host.cluster_ms())
     }
 
+    /// The time at which a grace period or a timeout starts if it starts now.
+    pub(crate) fn latest_ms(&self) -> u64 {
+        Now::of(&*self.host).latest_ms
+    }
+
     /// Adds the store's clock to `now`.
     pub(crate) async fn confirm(&self, now: Now) -> Result<Now> {
         Ok(self.store_ms().await?.map_or(now, |store_ms| now.with(store_ms)))

@@ -11,7 +11,7 @@ use crate::{
     Repository, Result, Root, Timeline,
     clock::Now,
     pack::{ChunkRef, PackId},
-    root::Run,
+    root::{Mark, Run},
     tree::{LEAF, TOP},
 };
 use expiry::expire;
@@ -82,9 +82,9 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
         return Ok(Collected { unconfirmed_ms, ..Collected::default() });
     }
     timeline = repository.timeline().await?;
-    let trimmed = trim(repository, &timeline).await?;
+    let trimmed = trim(&timeline).await?;
 
-    let packs = target.list(&repository.directory("packs"), "").await?;
+    let packs = repository.list_packs("").await?;
     let first = if collection.force { 0 } else { timeline.root.log_swept };
     let log = repository.list_numbered("log", first).await?;
     // Changing the counter forces a commit, which proves that the root is newer than the listings.
@@ -124,10 +124,8 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
         root.writers.iter().any(|writer| writer.attempt == pack.attempt)
             && !active_in_process(Mutant::NeededPackCollected)
     };
-    let dead_packs = packs.iter().filter_map(|(name, bytes)| {
-        let pack = PackId::parse(name).filter(|pack| !live.contains(pack) && !is_open(*pack))?;
-        Some((repository.pack_name(pack), *bytes))
-    });
+    let dead_packs = packs.iter().filter(|(pack, _)| !live.contains(pack) && !is_open(*pack));
+    let dead_packs = dead_packs.map(|(pack, bytes)| (repository.pack_name(*pack), *bytes));
     // Also keep the objects after the last run. One may be a fence, which must stay in place to
     // make a stale shipper's next write fail.
     let is_needed = |number: u64| {
@@ -151,7 +149,7 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
 }
 
 /// Returns the runs with their starts moved up to their oldest base, deleted or not.
-async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> {
+async fn trim(timeline: &Timeline) -> Result<Vec<Run>> {
     let (mut trimmed, parts) = (Vec::new(), timeline.parts());
     for run in &timeline.runs {
         let bases = timeline.root.backups.iter().filter(|backup| run.has_base(backup));
@@ -165,15 +163,7 @@ async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> 
         let Some(run) = own.rfind(|part| part.start.lsn < lsn) else { continue };
         // Keep the log object that holds the base's own record, because a search by time begins at
         // that object's start.
-        let start = async {
-            let first = timeline.first_object_after(run, lsn.saturating_sub(1)).await?;
-            match first > run.start.next {
-                true => Ok(repository.summary(first - 1).await?.end(first - 1)),
-                false => Ok(run.start),
-            }
-        };
-        let start: Result<_> = start.await;
-        match start {
+        match start_before(timeline, run, lsn).await {
             Ok(mut start) => {
                 // The log's clock can be ahead of the clock that dated the base. Clamp the start
                 // time, so that the base's time stays restorable.
@@ -185,6 +175,15 @@ async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> 
         }
     }
     Ok(trimmed)
+}
+
+/// The position before the log object of `run` that holds the record `lsn`.
+async fn start_before(timeline: &Timeline, run: &Run, lsn: u64) -> Result<Mark> {
+    let first = timeline.first_object_after(run, lsn.saturating_sub(1)).await?;
+    match first > run.start.next {
+        true => Ok(timeline.repository.summary(first - 1).await?.end(first - 1)),
+        false => Ok(run.start),
+    }
 }
 
 /// Finds the packs that a subtree refers to. Skips everything shared with `marked`, the
@@ -203,9 +202,8 @@ pub(crate) fn mark(
             return Ok(packs);
         }
         let marked = repository.node(marked).await?;
-        let children: Vec<_> = node.beside(&marked);
-        let below = stream::iter(children)
-            .map(|(it, marked)| mark(repository, level - 1, Some(it), marked));
+        let children = stream::iter(node.beside(&marked));
+        let below = children.map(|(it, marked)| mark(repository, level - 1, Some(it), marked));
         let mut below = below.buffered(if level == TOP { 1 } else { REQUESTS_MAX }).boxed();
         while let Some(found) = below.try_next().await? {
             packs.extend(found);

@@ -33,7 +33,7 @@ impl Fault {
 
 /// Turns a missing or damaged object into an inner `Err(Fault)`. All other errors stay in the outer
 /// result.
-pub(crate) fn unless_lost<T>(read: Result<T>) -> Result<std::result::Result<T, Fault>> {
+pub(crate) fn unless_lost<T>(read: Result<T>) -> Result<Result<T, Fault>> {
     match read {
         Err(error) if error.is_data_loss() => Ok(Err(Fault::of(&error))),
         read => read.map(Ok),
@@ -42,7 +42,7 @@ pub(crate) fn unless_lost<T>(read: Result<T>) -> Result<std::result::Result<T, F
 
 /// Like [`unless_lost`], but an object that the store cannot read counts as corrupt too. The caller
 /// must give nothing up because of that fault.
-pub(crate) fn unless_unusable<T>(read: Result<T>) -> Result<std::result::Result<T, Fault>> {
+pub(crate) fn unless_unusable<T>(read: Result<T>) -> Result<Result<T, Fault>> {
     match read {
         Err(Error::Unreadable(..)) => Ok(Err(Fault::Corrupt)),
         read => unless_lost(read),
@@ -175,13 +175,10 @@ impl Timeline {
             match unless_lost(self.repository.summary(end.head.next - 1).await)? {
                 Ok(summary) if summary.run != run.id => return Ok(self),
                 Ok(summary) => self.head_epoch = summary.epoch,
-                Err(fault) => self.holes.push(Hole {
-                    run: run.id,
-                    before: run.head,
-                    after: end.head,
-                    fault,
-                    accepted: false,
-                }),
+                Err(fault) => {
+                    let (before, after) = (run.head, end.head);
+                    self.holes.push(Hole { run: run.id, before, after, fault, accepted: false });
+                }
             }
             run.head = end.head;
         }

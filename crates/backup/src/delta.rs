@@ -41,14 +41,12 @@ impl Delta {
 
     pub(crate) fn decode(bytes: &mut &[u8]) -> Result<Self, Invalid> {
         let (hash, mask) = (bytes.try_get_u128_le()?.to_le_bytes(), bytes.try_get_u16_le()?);
-        let block = |in_slot| {
-            Ok(DeltaBlock {
-                in_slot,
-                in_chunk: bytes.try_get_u8()?,
-                chunk: ChunkRef::decode(bytes)?,
-            })
-        };
-        Ok(Self { hash, blocks: blocks_in(mask).map(block).collect::<Result<_, Invalid>>()? })
+        let mut blocks = Vec::with_capacity(mask.count_ones() as usize);
+        for in_slot in blocks_in(mask) {
+            let in_chunk = bytes.try_get_u8()?;
+            blocks.push(DeltaBlock { in_slot, in_chunk, chunk: ChunkRef::decode(bytes)? });
+        }
+        Ok(Self { hash, blocks })
     }
 }
 

@@ -3,7 +3,7 @@
 use holdfast_types::advice;
 
 /// The result of an operation on a target.
-pub type Result<T> = std::result::Result<T, Error>;
+pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Why an operation on a target failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -8,12 +8,13 @@
 
 use crate::{
     BLOCK, Blocks, Error, Held, Image, LEAF_SLOTS, Owner, Point, Position, Progress, Promotion,
-    Repository, Result, SLOT, Timeline,
+    Repository, Result, Root, SLOT, Timeline,
     blocks::{PIECE_SLOTS, allocated_slots, byte_range, read_slots, run_all, runs},
-    image::PIECES_MAX,
+    hydrator::Original as _,
+    image::{Fetched, PIECES_MAX},
     is_future,
-    log::{self, Summary},
-    overlay::Overlay,
+    overlay::{Overlay, Patch},
+    root::Run,
 };
 use futures_util::{
     StreamExt as _,
@@ -75,17 +76,15 @@ impl<'a> Follower<'a> {
         progress: &'a Progress,
         held: Held,
     ) -> Self {
-        let (is_partly_applied, is_ahead, fenced) =
-            (held.position == Position::Unknown, false, None);
         Self {
             repository,
             standby,
             progress,
             held,
-            is_partly_applied,
-            is_ahead,
+            is_partly_applied: held.position == Position::Unknown,
+            is_ahead: false,
             future_ms: None,
-            fenced,
+            fenced: None,
             stored: held,
             root_ms: None,
             stored_ms: None,
@@ -169,14 +168,14 @@ impl<'a> Follower<'a> {
     pub async fn promote(&mut self, me: Owner, epoch: u64) -> Result<Held> {
         let repository = self.repository;
         // A deposed engine may resume at any step. It must not fence its successor's log.
-        let check_epoch = |root: &crate::Root| {
+        let check_epoch = |root: &Root| {
             let is_deposed = root.owner == Some(me) && root.epoch > epoch;
             if is_deposed { Err(Error::Superseded) } else { Ok(()) }
         };
-        let check = |root: &crate::Root| root.check_owner(me).and_then(|()| check_epoch(root));
+        let check = |root: &Root| root.check_owner(me).and_then(|()| check_epoch(root));
         // From this commit on, the old owner can neither publish a backup nor start a run.
         let last_snapshot = self.standby.last_snapshot();
-        let take_over = |root: &mut crate::Root| {
+        let take_over = |root: &mut Root| {
             check_epoch(root)?;
             if root.promotion.is_none_or(|it| it.owner != me) {
                 let next = Promotion::rank(root.promotion).saturating_add(1);
@@ -196,12 +195,8 @@ impl<'a> Follower<'a> {
         while let Some(run) = timeline.runs.last().filter(|run| !run.closed).cloned() {
             check(&timeline.root)?;
             self.fenced = Some(run.id);
-            let mut summary =
-                Summary { salt: repository.target.host.random(), ..Summary::default() };
-            let [index, _] = log::seal(&repository.target.key, &mut summary, &[], &[]);
-            let fence = vec![repository.seal_summary(timeline.next_free, &summary), index];
-            if repository.target.create(&repository.log_name(timeline.next_free), fence).await? {
-                let close = |root: &mut crate::Root| {
+            if repository.create_fence(timeline.next_free).await? {
+                let close = |root: &mut Root| {
                     check(root)?;
                     root.close_run(&run);
                     Ok(())
@@ -220,7 +215,7 @@ impl<'a> Follower<'a> {
                 && self.held.position == Position::Log { run: run.id, next: run.head.next }
         });
         let taken_over = Some((self.held.time_ms, is_complete));
-        let note = |root: &mut crate::Root| check(root).map(|()| root.taken_over = taken_over);
+        let note = |root: &mut Root| check(root).map(|()| root.taken_over = taken_over);
         repository.update(note).await.map(|()| self.held)
     }
 
@@ -267,17 +262,12 @@ impl<'a> Follower<'a> {
             return Ok(());
         }
         // The log continues after a hole, and the standby has to wait for the next base.
-        if is_at_goal
-            && !is_final
-            && !self.is_partly_applied
-            && is_known
-            && !timeline.holes.is_empty()
-        {
+        let is_exact = is_known && !self.is_partly_applied;
+        if is_at_goal && is_exact && !is_final && !timeline.holes.is_empty() {
             self.held = goal;
             return timeline.problems().pop().map_or(Ok(()), Err);
         }
-        let held =
-            if is_known && !self.is_partly_applied { self.image(timeline).await? } else { None };
+        let held = if is_exact { self.image(timeline).await? } else { None };
         let image = Image::open(self.repository, latest.clone()).await?;
         self.standby.grow(latest.size_bytes).await?;
         self.store().await?;
@@ -298,7 +288,7 @@ impl<'a> Follower<'a> {
                     timeline.root.live().find(|it| it.id == id).map(Point::from)
                 }
                 Position::Log { run, next } => {
-                    let is_held = |it: &&crate::root::Run| {
+                    let is_held = |it: &&Run| {
                         (it.id, it.head.next) == (run, next)
                             && self.held.version.is_none_or(|(_, lsn)| lsn == it.head.lsn)
                     };
@@ -338,7 +328,7 @@ impl<'a> Follower<'a> {
                 patches => patches?,
             };
             self.standby.grow(summary.size_bytes).await?;
-            let apply = |(at, data): crate::overlay::Patch| match data {
+            let apply = |(at, data): Patch| match data {
                 Some(data) => blocks.write(at.start * BLOCK, data),
                 None => blocks.discard(at.start * BLOCK..at.end * BLOCK),
             };
@@ -372,12 +362,10 @@ impl<'a> Follower<'a> {
         let failure = &OnceLock::new();
         let next = move |first: u64| async move {
             let leaf = match held {
-                Some(held) => held
-                    .next_leaf(first)
-                    .await?
-                    .into_iter()
-                    .chain(image.next_leaf(first).await?)
-                    .min(),
+                Some(held) => {
+                    let leaves = [held.next_leaf(first).await?, image.next_leaf(first).await?];
+                    leaves.into_iter().flatten().min()
+                }
                 None => Some(first).filter(|leaf| leaf * LEAF_SLOTS * SLOT < size_bytes),
             };
             let Some(leaf) = leaf.filter(|_| failure.get().is_none()) else { return Ok(None) };
@@ -399,7 +387,7 @@ impl<'a> Follower<'a> {
             differing.retain(|slot| data.binary_search(slot).is_ok());
             Ok(Some((differing, leaf + 1)))
         };
-        let write = |piece: Result<crate::image::Fetched>| async move {
+        let write = |piece: Result<Fetched>| async move {
             let piece = failure.get().cloned().map_or(piece, Err)?;
             let bytes = piece.bytes();
             let runs = image.decode(piece).await?.into_iter();

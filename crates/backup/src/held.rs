@@ -50,7 +50,7 @@ impl Held {
     }
 
     pub(crate) fn of(point: &Point, timeline: &Timeline) -> Self {
-        let base = timeline.root.backups.iter().find(|it| it.id == point.backup);
+        let base = timeline.root.stored(point.backup);
         let (position, lsn) = match &point.log {
             Some(log) => (Position::Log { run: log.run, next: log.objects.end }, log.last_lsn),
             None => (Position::Backup(point.backup), 0),

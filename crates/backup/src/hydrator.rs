@@ -106,16 +106,9 @@ impl Hydrator {
     ) -> Self {
         let locks = std::array::from_fn(|_| tokio::sync::Mutex::new(()));
         let fetch_slots = Semaphore::new(image.host().transfer_memory().unit_slots());
-        Self {
-            image,
-            blocks,
-            cursor,
-            done_bytes: done_bytes.into(),
-            locks,
-            demands: Arc::default(),
-            fetch_slots,
-            finished: Vec::new(),
-        }
+        let done_bytes = AtomicU64::new(done_bytes);
+        let (demands, finished) = (Arc::default(), Vec::new());
+        Self { image, blocks, cursor, done_bytes, locks, demands, fetch_slots, finished }
     }
 
     /// Leaves out stripes whose restore has ended. Clients may have discarded their unallocated slots.

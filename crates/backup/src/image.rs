@@ -7,15 +7,14 @@ use crate::{
     delta::bytes_of,
     error::Invalid,
     hydrator::Original,
-    overlay::{Overlay, Patch},
+    overlay::{Overlay, Patch, SLOT_BLOCKS},
     pack::ChunkRef,
     tree::{Stored, Tree},
 };
 use bytes::Bytes;
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
-    future::BoxFuture,
-    future::try_join,
+    future::{BoxFuture, try_join},
     stream::{self, BoxStream},
 };
 use std::{
@@ -23,7 +22,6 @@ use std::{
     ops::Range,
 };
 
-const SLOT_BLOCKS: u64 = SLOT / BLOCK;
 /// The number of units that are downloaded concurrently.
 pub(crate) const UNITS_MAX: usize = 3;
 /// The number of a unit's pieces that are decoded or written concurrently.
@@ -219,16 +217,6 @@ impl Image {
         self.repository.target.host.compute(decode).await
     }
 
-    /// The slots with data from `first` on, leaf by leaf.
-    fn data_from(&self, first: u64) -> BoxStream<'_, Result<Vec<u64>>> {
-        let next = move |first: u64| async move {
-            let Some(leaf) = self.next_leaf(first / LEAF_SLOTS).await? else { return Ok(None) };
-            let end = (leaf + 1) * LEAF_SLOTS;
-            Ok(Some((self.data_slots(first.max(leaf * LEAF_SLOTS)..end).await?, end)))
-        };
-        stream::try_unfold(first, next).boxed()
-    }
-
     /// Downloads the slots that `leaves` yields, in large requests and ahead of the consumer.
     pub(crate) fn download<'a>(
         &'a self,
@@ -244,20 +232,10 @@ impl Image {
         fetched.map_ok(|it| stream::iter(it).map(Ok)).try_flatten().boxed()
     }
 
-    /// Downloads all data from the slot `first` on.
-    pub(crate) fn download_from(&self, first: u64) -> BoxStream<'_, Result<Fetched>> {
-        self.download(self.data_from(first))
-    }
-
-    /// An estimate of the data in the image, which ignores the log.
-    pub(crate) fn data_bytes(&self) -> u64 {
-        self.point.contents.data_bytes()
-    }
-
     /// Yields the offset and the data of everything but the holes, in address order.
     pub fn read_all<'a>(&'a self, progress: &'a Progress) -> BoxStream<'a, Result<(u64, Bytes)>> {
         progress.start(0, self.data_bytes());
-        let decoded = self.download_from(0).map_ok(|it| self.decode(it)).try_buffered(PIECES_MAX);
+        let decoded = self.pieces_from(0).map_ok(|it| self.decode(it)).try_buffered(PIECES_MAX);
         let located = move |(slots, data): (Range<u64>, Bytes)| {
             progress.add((slots.end - slots.start) * SLOT);
             Ok((slots.start * SLOT, data))
@@ -277,7 +255,7 @@ impl Image {
                 self.decode(piece).await.map(|_| (end, bytes))
             };
             let mut checked =
-                self.download_from(first).map_ok(check).try_buffered(PIECES_MAX).boxed();
+                self.pieces_from(first).map_ok(check).try_buffered(PIECES_MAX).boxed();
             let error = loop {
                 match checked.try_next().await {
                     Ok(Some((end, bytes))) => {
@@ -309,8 +287,9 @@ impl Original for Image {
         self.point.size_bytes
     }
 
+    /// The estimate ignores the log.
     fn data_bytes(&self) -> u64 {
-        self.data_bytes()
+        self.point.data_bytes()
     }
 
     fn data_slots(&self, slots: Range<u64>) -> BoxFuture<'_, Result<Vec<u64>>> {
@@ -322,7 +301,12 @@ impl Original for Image {
     }
 
     fn pieces_from(&self, first: u64) -> BoxStream<'_, Result<Fetched>> {
-        self.download_from(first)
+        let next = move |first: u64| async move {
+            let Some(leaf) = self.next_leaf(first / LEAF_SLOTS).await? else { return Ok(None) };
+            let end = (leaf + 1) * LEAF_SLOTS;
+            Ok(Some((self.data_slots(first.max(leaf * LEAF_SLOTS)..end).await?, end)))
+        };
+        self.download(stream::try_unfold(first, next).boxed())
     }
 
     fn read(&self, piece: Fetched) -> BoxFuture<'_, Result<Decoded>> {

@@ -33,8 +33,6 @@ const NO_DATA: u32 = u32::MAX;
 const STOPPED: u32 = 1;
 const STEADY: u32 = 2;
 
-type Decoded<T> = std::result::Result<T, Invalid>;
-
 /// A committed write or discard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
@@ -84,10 +82,8 @@ impl Summary {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let Self { run, epoch, after_lsn, last_lsn, until_ms, size_bytes, .. } = *self;
-        let mut out = Vec::new();
-        [run, epoch, after_lsn, last_lsn, until_ms, size_bytes]
-            .into_iter()
-            .for_each(|it| out.put_u64_le(it));
+        let numbers = [run, epoch, after_lsn, last_lsn, until_ms, size_bytes];
+        let mut out = numbers.map(u64::to_le_bytes).concat();
         out.put_slice(&self.salt);
         let flag = |is_set: bool, flag: u32| if is_set { flag } else { 0 };
         let flags = flag(self.stopped, STOPPED) | flag(self.is_steady, STEADY);
@@ -95,7 +91,7 @@ impl Summary {
         out
     }
 
-    pub(crate) fn decode(mut bytes: &[u8]) -> Decoded<Self> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, Invalid> {
         let mut summary = Self {
             run: bytes.try_get_u64_le()?,
             epoch: bytes.try_get_u64_le()?,
@@ -154,9 +150,8 @@ pub(crate) fn seal(
     }
     for (change, position) in changes.iter().zip(positions) {
         let Range { start, end } = change.blocks;
-        [change.lsn, change.time_ms, start, end - start]
-            .into_iter()
-            .for_each(|it| index.put_u64_le(it));
+        let numbers = [change.lsn, change.time_ms, start, end - start];
+        index.put_slice(numbers.map(u64::to_le_bytes).as_flattened());
         index.put_u32_le(position);
     }
     let mut sealed = Vec::new();
@@ -178,7 +173,7 @@ pub(crate) struct LogObject {
 pub(crate) fn decode_index(
     summary: &Summary,
     mut index: &[u8],
-) -> Decoded<(Vec<u64>, Vec<Change>)> {
+) -> Result<(Vec<u64>, Vec<Change>), Invalid> {
     let mut offset = SUMMARY_BYTES as u64 + u64::from(summary.index_bytes);
     let mut offsets = vec![offset];
     for _ in 0..summary.frames() {
@@ -224,7 +219,7 @@ impl LogObject {
         key: &Key,
         frames: Range<u64>,
         sealed: &[u8],
-    ) -> Decoded<Bytes> {
+    ) -> Result<Bytes, Invalid> {
         let (cipher, start) = (self.summary.cipher(key), self.offsets[frames.start as usize]);
         let mut plain = Vec::with_capacity((frames.end - frames.start) as usize * PLAIN_BYTES_MAX);
         for frame in frames.clone() {
@@ -261,6 +256,15 @@ impl Repository {
         let sealed = bytes.get(..SUMMARY_BYTES).ok_or(Invalid::TRUNCATED);
         let summary = sealed.and_then(|it| Summary::decode(&self.target.key.open(name, it)?));
         summary.map_err(|why| self.target.invalid(name, why))
+    }
+
+    /// Creates the log object `number` as a fence, which belongs to no run and has no changes.
+    /// Returns `false` if another writer has taken the number.
+    pub(crate) async fn create_fence(&self, number: u64) -> Result<bool> {
+        let mut summary = Summary { salt: self.target.host.random(), ..Summary::default() };
+        let [index, _] = seal(&self.target.key, &mut summary, &[], &[]);
+        let fence = vec![self.seal_summary(number, &summary), index];
+        self.target.create(&self.log_name(number), fence).await
     }
 
     /// Reads a log object's summary and index.

@@ -86,10 +86,10 @@ impl Root {
             log => match self.backups.iter().rfind(|it| run.has_base(it)) {
                 Some(own) => self.age_rank(own.id) > self.age_rank(base.id),
                 None => match log {
-                    Some(log) => self
-                        .runs
-                        .iter()
-                        .any(|it| it.id == log.run && it.start.next <= run.start.next),
+                    Some(log) => {
+                        let precedes = |it: &Run| it.start.next <= run.start.next;
+                        self.runs.iter().any(|it| it.id == log.run && precedes(it))
+                    }
                     None => self.backups.iter().all(|it| it.history != run.history),
                 },
             },

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
-const SLOT_BLOCKS: u64 = SLOT / BLOCK;
+pub(crate) const SLOT_BLOCKS: u64 = SLOT / BLOCK;
 /// The number of log objects that are read concurrently.
 const GETS_MAX: usize = 32;
 /// A read continues across up to this many unneeded frames, to save a request.
@@ -211,11 +211,8 @@ impl Overlay {
         }
         let budget =
             repository.target.host.transfer_memory().read_ahead_bytes() / self.objects.len() as u64;
-        let ahead = if sequential {
-            (start + budget).min(object.byte_range(0..object.frames()).end)
-        } else {
-            0
-        };
+        let object_end = object.byte_range(0..object.frames()).end;
+        let ahead = if sequential { (start + budget).min(object_end) } else { 0 };
         let bytes = repository.target.get(&object.name, start..end.max(ahead)).await?;
         if (bytes.len() as u64) < end - start {
             return Err(repository.target.invalid(&object.name, Invalid::TRUNCATED));

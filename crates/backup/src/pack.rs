@@ -66,7 +66,7 @@ impl ChunkRef {
         out.put_slice(&self.hash);
     }
 
-    pub(crate) fn decode(bytes: &mut &[u8]) -> std::result::Result<Self, Invalid> {
+    pub(crate) fn decode(bytes: &mut &[u8]) -> Result<Self, Invalid> {
         let pack = PackId { attempt: bytes.try_get_u64_le()?, number: bytes.try_get_u32_le()? };
         let (offset, len) = (bytes.try_get_u32_le()?, bytes.try_get_u32_le()?);
         let hash = bytes.try_get_u128_le()?.to_le_bytes();
@@ -76,7 +76,7 @@ impl ChunkRef {
 }
 
 impl Serialize for ChunkRef {
-    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut bytes = Vec::new();
         self.encode(&mut bytes);
         serializer.serialize_str(&hex::encode(bytes))
@@ -84,7 +84,7 @@ impl Serialize for ChunkRef {
 }
 
 impl<'de> Deserialize<'de> for ChunkRef {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = hex::decode(String::deserialize(deserializer)?).map_err(D::Error::custom)?;
         Self::decode(&mut &bytes[..]).map_err(|_| D::Error::custom("invalid chunk reference"))
     }
@@ -157,6 +157,12 @@ impl Pack {
 impl Repository {
     pub(crate) fn pack_name(&self, id: PackId) -> String {
         format!("{}/{}", self.directory("packs"), id.file_name())
+    }
+
+    /// Lists the ids and sizes of the packs whose names sort after `after`, in order.
+    pub(crate) async fn list_packs(&self, after: &str) -> Result<Vec<(PackId, u64)>> {
+        let listed = self.target.list(&self.directory("packs"), after).await?;
+        Ok(listed.iter().filter_map(|(name, size)| Some((PackId::parse(name)?, *size))).collect())
     }
 
     pub(crate) fn pack_cipher(&self, attempt: u64) -> Cipher {

@@ -1,10 +1,6 @@
 //! Deletes everything that a repository holds (ADR 0068).
 
-use crate::{
-    Error, Repository, Result, Root, Timeline,
-    clock::Now,
-    log::{self, Summary},
-};
+use crate::{Error, Repository, Result, Root, Timeline};
 
 impl Timeline {
     /// The time of the owner's last backup, checkpoint or log object.
@@ -12,11 +8,8 @@ impl Timeline {
     pub fn last_written_ms(&self) -> u64 {
         let backups = self.root.backups.iter().map(|backup| backup.completed_ms);
         let writers = self.root.writers.iter().map(|writer| writer.updated_ms);
-        backups
-            .chain(writers)
-            .chain(self.runs.iter().map(|run| run.head.time_ms))
-            .max()
-            .unwrap_or(0)
+        let log = self.runs.iter().map(|run| run.head.time_ms);
+        backups.chain(writers).chain(log).max().unwrap_or(0)
     }
 }
 
@@ -28,13 +21,13 @@ impl Repository {
     /// # Errors
     /// The store fails, or the repository has changed since `seen` was read.
     pub async fn purge(&self, seen: &Timeline) -> Result<()> {
-        let (target, now_ms) = (&self.target, Now::of(&*self.target.host).latest_ms);
+        let now_ms = self.target.latest_ms();
         if let Some(parent) = seen.root.lines.parent {
             let purge = |root: &mut Root| {
                 root.purge_line(self.id(), now_ms);
                 Ok(())
             };
-            target.repository(parent).update(purge).await?;
+            self.target.repository(parent).update(purge).await?;
         }
         if seen.repository.id() != self.id() {
             return Ok(());
@@ -63,17 +56,11 @@ impl Repository {
         self.fence(seen.next_free).await
     }
 
-    /// Takes the first free number of the log from `first` on. A live shipper does not read the root
+    /// Takes the first free number of the log from `number` on. A live shipper does not read the root
     /// while it appends, and the conflict makes it do so.
-    pub(crate) async fn fence(&self, first: u64) -> Result<()> {
-        let target = &self.target;
-        for number in first.. {
-            let mut summary = Summary { salt: target.host.random(), ..Summary::default() };
-            let [index, _] = log::seal(&target.key, &mut summary, &[], &[]);
-            let fence = vec![self.seal_summary(number, &summary), index];
-            if target.create(&self.log_name(number), fence).await? {
-                break;
-            }
+    pub(crate) async fn fence(&self, mut number: u64) -> Result<()> {
+        while !self.create_fence(number).await? {
+            number += 1;
         }
         Ok(())
     }

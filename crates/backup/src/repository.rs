@@ -9,7 +9,6 @@ mod pruning;
 
 use crate::{
     Error, Owner, Result, Root, Seen, Target,
-    clock::Now,
     crypto::{self, VERSION, VERSION_WITHOUT_DELTAS},
     error::Invalid,
 };
@@ -205,7 +204,7 @@ impl Repository {
     /// # Errors
     /// The store fails.
     pub async fn delete_backup(&self, id: u64) -> Result<()> {
-        let now_ms = Now::of(&*self.target.host).latest_ms;
+        let now_ms = self.target.latest_ms();
         self.update(|root| {
             root.close_writers(|writer| writer.backup == id);
             for backup in root.backups.iter_mut().filter(|backup| backup.id == id) {
@@ -229,21 +228,17 @@ fn encode(root: &Root) -> Result<Vec<u8>> {
 }
 
 fn encode_within(root: &Root, json_bytes_max: usize) -> Result<Vec<u8>> {
-    match serde_json::to_vec(root) {
-        Ok(json) if json.len() <= json_bytes_max => {
-            let mut frame = Vec::new();
-            crypto::compress(&json, &mut frame);
-            Ok(frame)
-        }
-        _ => Err(Error::Unusable(
-            "the volume has too many backups; delete some, and run \
-             `holdfast backup collect --grace 0s`"
-                .into(),
-        )),
-    }
+    let Some(json) = serde_json::to_vec(root).ok().filter(|it| it.len() <= json_bytes_max) else {
+        let cause = "the volume has too many backups; delete some, and run \
+                     `holdfast backup collect --grace 0s`";
+        return Err(Error::Unusable(cause.to_owned()));
+    };
+    let mut frame = Vec::new();
+    crypto::compress(&json, &mut frame);
+    Ok(frame)
 }
 
-pub(crate) fn decode(frame: &[u8]) -> std::result::Result<Root, Invalid> {
+pub(crate) fn decode(frame: &[u8]) -> Result<Root, Invalid> {
     let mut json = Vec::new();
     crypto::decompress(frame, ROOT_BYTES_MAX, &mut json)?;
     let root = serde_json::from_slice(&json).ok().filter(Root::is_valid);

@@ -201,16 +201,8 @@ impl Shipment {
         host: Arc<dyn crate::Host>,
         budget: ShippingBudget,
     ) -> Self {
-        Self {
-            owner,
-            history,
-            epoch,
-            host,
-            budget,
-            flush: true.into(),
-            rechecks: 0.into(),
-            state: Mutex::default(),
-        }
+        let (flush, rechecks) = (AtomicBool::new(true), AtomicU64::new(0));
+        Self { owner, history, epoch, host, budget, flush, rechecks, state: Mutex::default() }
     }
 
     /// The current state.
@@ -365,9 +357,8 @@ async fn ensure_base(
         Ok(usable(root, run) >= Some(lsn))
     };
     if !repository.update(store_head).await? {
-        return Err(Error::Volume(
-            "the base backup was cancelled, or is dated in the future".to_owned(),
-        ));
+        let cause = "the base backup was cancelled, or is dated in the future";
+        return Err(Error::Volume(cause.to_owned()));
     }
     volume.set_needs_base(false).await.map(|()| now)
 }

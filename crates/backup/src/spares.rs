@@ -3,7 +3,8 @@
 //! The runtime's blocking threads take jobs in turn, and live for as long as jobs keep coming. An
 //! object for each thread would therefore add memory until every one of them had run a backup.
 
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::LazyLock;
 
 /// One object for each core, because only that many threads compute at once.
 static IDLE_MAX: LazyLock<usize> =
@@ -22,18 +23,14 @@ impl<T> Spares<T> {
 
     /// Lends an idle or a new object to `work`, which runs without the lock.
     pub(crate) fn lend<R>(&self, work: impl FnOnce(&mut T) -> R) -> R {
-        let spare = self.lock().pop();
+        let spare = self.idle.lock().pop();
         let mut object = spare.unwrap_or_else(self.create);
         let result = work(&mut object);
-        let mut idle = self.lock();
+        let mut idle = self.idle.lock();
         if idle.len() < *IDLE_MAX {
             idle.push(object);
         }
         result
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<T>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -52,8 +49,8 @@ mod tests {
         for _ in 0..5 {
             std::thread::spawn(|| USES.lend(|uses| *uses += 1)).join().unwrap();
         }
-        assert_eq!(*USES.lock(), [5]);
+        assert_eq!(*USES.idle.lock(), [5]);
         borrow_at_once(*IDLE_MAX + 3);
-        assert_eq!(USES.lock().len(), *IDLE_MAX);
+        assert_eq!(USES.idle.lock().len(), *IDLE_MAX);
     }
 }

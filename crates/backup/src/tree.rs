@@ -108,7 +108,7 @@ impl Node {
         bytes
     }
 
-    pub(crate) fn decode(mut bytes: &[u8]) -> std::result::Result<Self, Invalid> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, Invalid> {
         let (mut node, mut allowed) = (Self::default(), 0..DELTAS_AT + FANOUT as u16);
         while !bytes.is_empty() {
             let position = bytes.try_get_u16_le()?;

@@ -15,7 +15,6 @@ use crate::{
     Backup, Blocks, Error, Owner, Progress, Purpose, Repository, Result, Root, SLOT, Throttle,
     blocks::read_slots,
     check::trees::Inventory,
-    clock::Now,
     pack::{Frames, Pack},
     repository::check_space_for_backup,
     root::{Contents, Writer},
@@ -100,7 +99,7 @@ pub async fn back_up(
     progress: &Progress,
 ) -> Result<Backup> {
     let host = &repository.target.host;
-    let (attempt, now_ms) = (host.random_id(), Now::of(&**host).latest_ms);
+    let (attempt, now_ms) = (host.random_id(), repository.target.latest_ms());
     // Remove the inventory from the root, so that if this attempt fails, the next attempt verifies
     // its tree.
     let register = |root: &mut Root| {
@@ -144,8 +143,8 @@ pub async fn back_up(
         lost_tree.into_iter().for_each(|tree| root.mark_damaged(tree));
         if root.stored(backup.id).is_none() {
             root.admit(backup.history, host.process())?;
+            publish(root, new, attempt, &backup)?;
         }
-        publish(root, new, attempt, &backup)?;
         source.update_settings(&mut root.settings);
         root.inventory = confirmed;
         Ok(())
@@ -160,15 +159,13 @@ fn open(
     source: &dyn Source,
     attempt: u64,
     now_ms: u64,
-) -> Result<std::result::Result<Writer, Backup>> {
-    let Backup { id, ref name, .. } = new.backup;
-    if let Some(complete) = root.backups.iter().find(|backup| backup.id == id) {
+) -> Result<Result<Writer, Backup>> {
+    let id = new.backup.id;
+    if let Some(complete) = root.stored(id) {
         return Ok(Err(complete.clone()));
     }
     root.claim(new.owner)?;
-    if root.main_line().any(|backup| backup.name == *name) {
-        return Err(Error::NameTaken(name.clone()));
-    }
+    check_name_is_free(root, &new.backup.name)?;
     check_space_for_backup(root)?;
     let earlier = root.writers.iter().find(|writer| writer.backup == id).cloned();
     if earlier.as_ref().is_some_and(|writer| writer.epoch > new.epoch) {
@@ -202,20 +199,20 @@ fn open(
 
 /// Replaces the writer with its backup, and applies the retention of the backup's schedule.
 fn publish(root: &mut Root, new: &NewBackup, attempt: u64, backup: &Backup) -> Result<()> {
-    if root.backups.iter().any(|other| other.id == backup.id) {
-        return Ok(());
-    }
     root.check_owner(new.owner)?;
     let at = root.writers.iter().position(|writer| writer.attempt == attempt);
     root.writers.remove(at.ok_or(Error::Superseded)?);
-    if root.main_line().any(|other| other.name == backup.name) {
-        return Err(Error::NameTaken(backup.name.clone()));
-    }
+    check_name_is_free(root, &backup.name)?;
     root.insert(backup.clone());
     if let Purpose::Scheduled { schedule, keep } = &backup.purpose {
         root.keep_newest(schedule, *keep, backup.completed_ms);
     }
     Ok(())
+}
+
+fn check_name_is_free(root: &Root, name: &str) -> Result<()> {
+    let is_taken = root.main_line().any(|backup| backup.name == name);
+    if is_taken { Err(Error::NameTaken(name.to_owned())) } else { Ok(()) }
 }
 
 struct Job<'a> {
@@ -239,8 +236,7 @@ impl Job<'_> {
     ) -> Result<Contents> {
         let Self { repository, writer, .. } = *self;
         let host = &*repository.target.host;
-        let (done, total) = plan::count(self).await?;
-        progress.start(done * SLOT, total * SLOT);
+        plan::start_progress(self, progress).await?;
         let (start, parent) = (writer.contents.tree, writer.parent);
         let trees = [start, parent].map(|top| Tree::new(repository.clone(), top));
         let trees = [&trees[0], &trees[usize::from(start != parent)]];
@@ -263,8 +259,8 @@ impl Job<'_> {
             }
             if let Some(contents) = checkpoint {
                 send(Upload::Checkpoint(contents, piece.leaf.end_slot())).await;
-                (interval_ms, checkpoint_ms) =
-                    (CHECKPOINT_MAX_MS.min(2 * interval_ms), host.monotonic_ms());
+                interval_ms = CHECKPOINT_MAX_MS.min(2 * interval_ms);
+                checkpoint_ms = host.monotonic_ms();
             }
         }
         let contents = builder.flush();
@@ -304,7 +300,7 @@ impl Job<'_> {
         let mut uploaded = uploaded.buffered(memory.uploads()).boxed();
         while let Some(step) = uploaded.try_next().await? {
             let Some((contents, next_slot)) = step else { continue };
-            let updated_ms = Now::of(&*self.repository.target.host).latest_ms;
+            let updated_ms = self.repository.target.latest_ms();
             let checkpoint = |root: &mut Root| {
                 root.check_owner(self.new.owner)?;
                 let own = root.writers.iter_mut().find(|it| it.attempt == self.writer.attempt);

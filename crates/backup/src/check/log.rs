@@ -41,12 +41,8 @@ pub(super) async fn examine(
     for run in &timeline.runs {
         for &(number, bytes) in within(listed, run.start.next..run.head.next) {
             let is_selected = selection.has(number, || repository.log_name(number));
-            groups.entry(number / GROUP_OBJECTS).or_default().push(Listed {
-                run: run.id,
-                number,
-                bytes,
-                is_selected,
-            });
+            let object = Listed { run: run.id, number, bytes, is_selected };
+            groups.entry(number / GROUP_OBJECTS).or_default().push(object);
         }
     }
     let mut faults = BTreeMap::new();
@@ -72,10 +68,9 @@ pub(super) async fn examine(
     }
     for run in &timeline.runs {
         for mut hole in holes(repository, selection, run, listed, &faults).await? {
-            hole.accepted = timeline.holes.iter().any(|old| {
-                old.accepted
-                    && old.before.next <= hole.before.next
-                    && hole.after.next <= old.after.next
+            let mut accepted = timeline.holes.iter().filter(|old| old.accepted);
+            hole.accepted = accepted.any(|old| {
+                old.before.next <= hole.before.next && hole.after.next <= old.after.next
             });
             found.damage.holes.push(hole);
         }

@@ -29,13 +29,9 @@ pub(crate) struct Inventory {
 impl Inventory {
     /// Lists the packs. The corrupt ranges recorded in `known` count as absent.
     pub(crate) async fn list(repository: &Repository, known: &[BadPack]) -> Result<Self> {
-        let listed = repository.target.list(&repository.directory("packs"), "").await?;
-        let sizes = listed.iter().filter_map(|(name, bytes)| Some((PackId::parse(name)?, *bytes)));
+        let sizes = repository.list_packs("").await?.into_iter().collect();
         let corrupt = known.iter().filter(|it| it.fault == Fault::Corrupt);
-        Ok(Self {
-            sizes: sizes.collect(),
-            corrupt: corrupt.map(|it| (it.pack, it.bytes.clone())).collect(),
-        })
+        Ok(Self { sizes, corrupt: corrupt.map(|it| (it.pack, it.bytes.clone())).collect() })
     }
 
     pub(super) fn count(&self) -> usize {
@@ -45,14 +41,11 @@ impl Inventory {
     /// Why `chunk` cannot be read, as far as that is known without reading it.
     pub(crate) fn fault(&self, chunk: &ChunkRef) -> Option<Fault> {
         let Range { start, end } = chunk.range();
+        let overlaps = |it: &&Range<u64>| it.start < end && start < it.end;
         match self.sizes.get(&chunk.pack) {
             None => Some(Fault::Missing),
             Some(bytes) if *bytes < end => Some(Fault::Truncated),
-            Some(_) => self
-                .corrupt
-                .get(&chunk.pack)
-                .filter(|it| it.start < end && start < it.end)
-                .map(|_| Fault::Corrupt),
+            Some(_) => self.corrupt.get(&chunk.pack).filter(overlaps).map(|_| Fault::Corrupt),
         }
     }
 
@@ -80,10 +73,9 @@ impl Inventory {
         let selection = Selection::default();
         let walk = Walk::new(repository, self, &selection);
         let is_intact = walk.is_intact(tree, None).await?;
-        walk.finish()
-            .0
-            .iter()
-            .for_each(|it| repository.target.suspect(&repository.pack_name(it.pack)));
+        for bad in walk.finish().0 {
+            repository.target.suspect(&repository.pack_name(bad.pack));
+        }
         Ok(is_intact)
     }
 }
@@ -111,13 +103,8 @@ impl<'a> Walk<'a> {
         inventory: &'a Inventory,
         selection: &'a Selection,
     ) -> Self {
-        Self {
-            repository,
-            inventory,
-            selection,
-            reads: Semaphore::new(READS_MAX),
-            state: Mutex::default(),
-        }
+        let reads = Semaphore::new(READS_MAX);
+        Self { repository, inventory, selection, reads, state: Mutex::default() }
     }
 
     /// Returns whether `tree` is intact. Skips the subtrees shared with `previous`, which was
@@ -127,10 +114,8 @@ impl<'a> Walk<'a> {
         tree: Option<ChunkRef>,
         previous: Option<ChunkRef>,
     ) -> Result<bool> {
-        match tree {
-            Some(top) => self.visit(TOP, top, previous).await,
-            None => Ok(true),
-        }
+        let Some(top) = tree else { return Ok(true) };
+        self.visit(TOP, top, previous).await
     }
 
     /// Returns the damaged packs, and the number of data bytes that were read and found intact.

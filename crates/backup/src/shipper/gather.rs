@@ -60,11 +60,10 @@ pub(super) async fn run(
             gatherer.stepped_ms += step_ms;
             (closed_ms, changed_ms, time_ms) = (None, None, 0);
         }
-        batch
-            .changes
-            .retain(|it| it.data.is_some() || !active_in_process(Mutant::DiscardNotShipped));
+        let changes = &mut batch.changes;
+        changes.retain(|it| it.data.is_some() || !active_in_process(Mutant::DiscardNotShipped));
         // Times must ascend with the LSNs, even if the clock is set back by less than a step.
-        for change in &mut batch.changes {
+        for change in changes {
             time_ms = time_ms.max(change.time_ms);
             change.time_ms = time_ms;
         }
@@ -134,10 +133,9 @@ impl Gatherer<'_> {
         let is_assured = batch.stopped || bytes <= ASSURED_PARTS * budget.equal_part_bytes();
         let mut state = self.shipment.state.lock();
         let fits = permit.is_some() && state.queued_bytes + bytes <= budget.volume_bytes;
-        self.dropping = if state.queued_bytes > 0 {
-            self.dropping || !fits
-        } else {
-            permit.is_none() && !is_assured
+        self.dropping = match state.queued_bytes {
+            0 => permit.is_none() && !is_assured,
+            _ => self.dropping || !fits,
         };
         state.open_since_ms = None;
         if self.dropping {

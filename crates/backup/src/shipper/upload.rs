@@ -106,12 +106,8 @@ pub(super) async fn run(
                 state.lost_since_ms = None;
             }
         }
-        appended.send_replace(Some(Appended {
-            run,
-            head,
-            written_bytes,
-            rechecks: uploader.rechecks,
-        }));
+        let rechecks = uploader.rechecks;
+        appended.send_replace(Some(Appended { run, head, written_bytes, rechecks }));
     }
     Ok(())
 }
@@ -191,16 +187,15 @@ impl Uploader<'_> {
         summary: &Summary,
         start_ms: u64,
     ) -> Result<(u64, Mark)> {
-        let (Shipment { owner, history, epoch, host, .. }, keep_ms) =
-            (self.shipment, self.volume.keep_ms());
-        let volume = self.volume;
-        let check = |root: &Root| match root.check_owner(*owner) {
+        let Shipment { owner, history, epoch, ref host, .. } = *self.shipment;
+        let (volume, keep_ms) = (self.volume, self.volume.keep_ms());
+        let check = |root: &Root| match root.check_owner(owner) {
             // Without a base, and without the protection that would make one, nothing can restore
             // the backlog. Uploading it would undo a purge.
             Ok(()) if root.is_empty() && root.writers.is_empty() && volume.has_ended() => {
                 Err(Error::Superseded)
             }
-            Ok(()) if root.epoch > *epoch => Err(Error::Superseded),
+            Ok(()) if root.epoch > epoch => Err(Error::Superseded),
             checked => checked,
         };
         self.rechecks = self.shipment.rechecks.load(SeqCst);
@@ -208,10 +203,10 @@ impl Uploader<'_> {
         let mut clock_offset_ms;
         let (timeline, continued) = loop {
             let timeline = repository.timeline().await?;
-            timeline.root.check_owner(*owner)?;
+            timeline.root.check_owner(owner)?;
             volume.check_history(self.reached(&timeline, summary.after_lsn)).await?;
             check(&timeline.root)?;
-            if timeline.head_epoch > *epoch {
+            if timeline.head_epoch > epoch {
                 return Err(Error::Superseded);
             }
             clock_offset_ms = match self.clock_offset_ms {
@@ -219,7 +214,7 @@ impl Uploader<'_> {
                 None => timeline.clock_offset_at(start_ms).await?,
             };
             let open = timeline.runs.last().filter(|run| {
-                !run.closed && run.history == *history && run.head.next == timeline.next_free
+                !run.closed && run.history == history && run.head.next == timeline.next_free
             });
             let Some(&Run { id: run, head, clock_offset_ms: run_offset_ms, .. }) = open else {
                 break (timeline, None);
@@ -233,15 +228,13 @@ impl Uploader<'_> {
             if waited_for.replace(head.next) != Some(head.next) {
                 deadline_ms = host.monotonic_ms() + HANDOVER_MS;
             }
-            if self.last_run.is_some()
-                || head.lsn > summary.after_lsn
-                || host.monotonic_ms() >= deadline_ms
-            {
+            let is_handover = self.last_run.is_none() && head.lsn <= summary.after_lsn;
+            if !is_handover || host.monotonic_ms() >= deadline_ms {
                 break (timeline, None);
             }
-            if timeline.root.waiting < Some(*epoch) {
+            if timeline.root.waiting < Some(epoch) {
                 let announce = |root: &mut Root| {
-                    check(root).map(|()| root.waiting = root.waiting.max(Some(*epoch)))
+                    check(root).map(|()| root.waiting = root.waiting.max(Some(epoch)))
                 };
                 repository.update(announce).await?;
             }
@@ -253,16 +246,12 @@ impl Uploader<'_> {
         if !timeline.root.damage.is_empty() && !timeline.is_last_run_restorable() {
             self.rechecks = self.shipment.rechecks.fetch_add(1, SeqCst) + 1;
         }
-        let start = Mark {
-            next: timeline.next_free,
-            lsn: summary.after_lsn,
-            time_ms: start_ms,
-            stopped: false,
-        };
+        let (next, lsn) = (timeline.next_free, summary.after_lsn);
+        let start = Mark { next, lsn, time_ms: start_ms, stopped: false };
         let id = host.random_id().max(1);
         let commit = |root: &mut Root| {
             check(root)?;
-            root.admit(*history, repository.target.host.process())?;
+            root.admit(history, repository.target.host.process())?;
             root.set_keep_ms(keep_ms, self.volume.is_keep_outdated());
             if root.runs.last().is_some_and(|run| run.id == id) {
                 return Ok(true);
@@ -276,31 +265,22 @@ impl Uploader<'_> {
             }
             // Store the epoch to keep earlier engines from closing the run. This shipper would not
             // notice, because it appends without reading the root.
-            root.epoch = *epoch;
-            root.waiting.take_if(|waiting| *waiting <= *epoch);
+            root.epoch = epoch;
+            root.waiting.take_if(|waiting| *waiting <= epoch);
             if continued.is_some() {
                 return Ok(true);
             }
-            root.claim(*owner)?;
+            root.claim(owner)?;
             // Clear the field, which may hold a previous owner's epoch. An engine that is still
             // waiting sets it again.
             root.waiting = None;
             timeline.runs.last().into_iter().for_each(|run| root.close_run(run));
             if root.runs.len() >= RUNS_MAX {
-                let useless = root
-                    .runs
-                    .iter()
-                    .position(|run| !root.backups.iter().any(|it| run.has_base(it)));
+                let has_no_base = |run: &Run| !root.backups.iter().any(|it| run.has_base(it));
+                let useless = root.runs.iter().position(has_no_base);
                 root.garbage += useless.map(|at| root.runs.remove(at)).iter().count() as u64;
             }
-            root.runs.push(Run {
-                id,
-                history: *history,
-                start,
-                head: start,
-                closed: false,
-                clock_offset_ms,
-            });
+            root.runs.push(Run { id, history, start, head: start, closed: false, clock_offset_ms });
             root.log_floor = start.next;
             Ok(true)
         };

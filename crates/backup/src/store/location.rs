@@ -119,14 +119,8 @@ impl Location {
         };
         let prefix = Path::parse(prefix).or_else(|_| unusable("the URL's prefix is invalid"))?;
         let directory = self.url.starts_with("file:").then(|| self.url.clone());
-        Ok(Arc::new(Adapter {
-            store,
-            pages,
-            locks,
-            prefix,
-            directory,
-            secrets: credentials.secrets(),
-        }))
+        let secrets = credentials.secrets();
+        Ok(Arc::new(Adapter { store, pages, locks, prefix, directory, secrets }))
     }
 
     fn directory(&self, path: &str) -> Result<Box<dyn ObjectStore>> {
@@ -223,10 +217,8 @@ impl Location {
         };
         let builder =
             self.endpoint().into_iter().fold(builder, |it, url| it.with_endpoint(url.into()));
-        let builder = builder
-            .with_account(account)
-            .with_container_name(container)
-            .with_client_options(self.options()?);
+        let builder = builder.with_account(account).with_container_name(container);
+        let builder = builder.with_client_options(self.options()?);
         Ok(clients(builder.with_retry(retry()).build().map_err(cannot_set_up)?))
     }
 

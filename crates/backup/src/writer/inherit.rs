@@ -6,7 +6,7 @@
 
 use super::{Job, plan};
 use crate::{
-    Contents, Error, Progress, Result, SLOT, check::trees::Inventory, pack::ChunkRef, root::Writer,
+    Contents, Error, Progress, Result, check::trees::Inventory, pack::ChunkRef, root::Writer,
 };
 use holdfast_types::mutant::{Mutant, active_in_process};
 
@@ -24,8 +24,7 @@ impl Job<'_> {
             return Ok(writer);
         }
         // Report the transfer's size first, because the tree walk can be slow.
-        let (done, total) = plan::count(self).await?;
-        progress.start(done * SLOT, total * SLOT);
+        plan::start_progress(self, progress).await?;
         Ok(match self.inventory.has_tree(self.repository, tree).await? {
             true => writer,
             false => Writer { since: None, contents: Contents::default(), next_slot: 0, ..writer },
@@ -42,10 +41,8 @@ impl Job<'_> {
             return Ok(None);
         }
         let now = Inventory::list(repository, &repository.root().await?.damage.packs).await?;
-        let added = Inventory::weight(
-            writer.attempt,
-            contents.uploaded_bytes - writer.contents.uploaded_bytes,
-        );
+        let added_bytes = contents.uploaded_bytes - writer.contents.uploaded_bytes;
+        let added = Inventory::weight(writer.attempt, added_bytes);
         if now.digest() != self.inventory.digest().wrapping_add(added)
             && !now.has_tree(repository, contents.tree).await?
         {
@@ -55,10 +52,8 @@ impl Job<'_> {
                 return Err(Error::Superseded);
             }
             let cause = "it has lost objects of this backup during the upload".to_owned();
-            return Err(Error::Unreachable(
-                repository.target.url_of(&repository.directory("packs")),
-                cause,
-            ));
+            let packs = repository.target.url_of(&repository.directory("packs"));
+            return Err(Error::Unreachable(packs, cause));
         }
         Ok(contents.tree.map(|top| (top, now.digest())))
     }

@@ -1,6 +1,6 @@
 //! Keeps a failing upload from holding more space than its checkpoint needs (ADR 0068).
 
-use crate::{Contents, Repository, Root, pack::PackId};
+use crate::{Contents, Repository, Root};
 
 impl Contents {
     /// Returns how many packs of `attempt`, counted from the first, its checkpoint can refer to. A
@@ -24,9 +24,8 @@ impl Root {
 /// them (I17). If the deletion fails, the collector deletes them later.
 pub(super) async fn delete(repository: &Repository, attempt: u64, first: u32) {
     let deleted = async {
-        let after = format!("{attempt:016x}");
-        let listed = repository.target.list(&repository.directory("packs"), &after).await?;
-        let packs = listed.iter().filter_map(|(name, _)| PackId::parse(name));
+        let listed = repository.list_packs(&format!("{attempt:016x}")).await?;
+        let packs = listed.into_iter().map(|(pack, _)| pack);
         let unused = packs.filter(|pack| pack.attempt == attempt && pack.number >= first);
         let names = unused.map(|pack| repository.pack_name(pack)).collect();
         repository.target.delete(names).await

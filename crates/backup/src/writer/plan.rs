@@ -3,7 +3,7 @@
 
 use super::Job;
 use crate::{
-    LEAF_SLOTS, Result, SLOT,
+    LEAF_SLOTS, Progress, Result, SLOT,
     blocks::PIECE_SLOTS,
     damage::unless_unusable,
     pack::{ChunkRef, PackId},
@@ -95,14 +95,15 @@ impl<'a> Changes<'a> {
     }
 }
 
-/// Counts the changed slots before the writer's checkpoint, and all of them.
-pub(super) async fn count(job: &Job<'_>) -> Result<(u64, u64)> {
+/// Reports the size of all changed slots, of which those before the writer's checkpoint are done.
+pub(super) async fn start_progress(job: &Job<'_>, progress: &Progress) -> Result<()> {
     let (mut changes, mut done, mut total) = (Changes::new(job, 0), 0, 0);
     while let Some(run) = changes.next_run().await? {
         done += run.end.min(job.writer.next_slot).saturating_sub(run.start);
         total += run.end - run.start;
     }
-    Ok((done, total))
+    progress.start(done * SLOT, total * SLOT);
+    Ok(())
 }
 
 /// The pieces after the writer's checkpoint, in address order. `trees` are the starting tree and the
