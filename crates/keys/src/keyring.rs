@@ -3,10 +3,9 @@
 use crate::secret_input::Environment;
 use crate::source::SourceKind;
 use crate::wrapped::WrappedKey;
-use crate::{KEY_BYTES, KeyError, KeySource, local, wrapped_by};
+use crate::{KEY_BYTES, KeyError, KeySource, SecretKey, local, wrapped_by};
 use std::fmt;
 use std::sync::Arc;
-use zeroize::Zeroizing;
 
 /// The sources of a node's wrapping keys. Keys are wrapped with the first source, and unwrapped
 /// with any of them. The futures need a tokio runtime with timers and sockets.
@@ -53,11 +52,7 @@ impl Keyring {
     ///
     /// # Errors
     /// No source can unwrap the key. The error comes from the first source that might have had it.
-    pub async fn unwrap(
-        &self,
-        volume: u128,
-        wrapped: &str,
-    ) -> Result<Zeroizing<[u8; KEY_BYTES]>, KeyError> {
+    pub async fn unwrap(&self, volume: u128, wrapped: &str) -> Result<SecretKey, KeyError> {
         let parsed = WrappedKey::parse(wrapped).ok_or(KeyError::Malformed)?;
         if self.sources.is_empty() {
             return Err(KeyError::NoSource);
@@ -79,22 +74,19 @@ impl Keyring {
         source: &KeySource,
         volume: u128,
         wrapped: WrappedKey<'_>,
-    ) -> Result<Option<Zeroizing<[u8; KEY_BYTES]>>, KeyError> {
+    ) -> Result<Option<SecretKey>, KeyError> {
         let opened = match (&source.0, wrapped) {
             (SourceKind::Local(location), WrappedKey::Local { id, sealed }) => {
-                let keys = local::keys(location, &self.environment)
-                    .await
-                    .map_err(|it| source.failed(it))?;
+                let keys = local::keys(location, &self.environment).await;
+                let keys = keys.map_err(|it| source.failed(it))?;
                 let Some(key) = keys.iter().find(|key| key.id() == id) else { return Ok(None) };
                 key.open(volume, sealed)
             }
             (SourceKind::Vault(transit), WrappedKey::Vault { name, version, sealed })
                 if transit.name() == name =>
             {
-                transit
-                    .open(&self.environment, volume, version, sealed)
-                    .await
-                    .map_err(|it| source.failed(it))?
+                let opened = transit.open(&self.environment, volume, version, sealed).await;
+                opened.map_err(|it| source.failed(it))?
             }
             _ => return Ok(None),
         };

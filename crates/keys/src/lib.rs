@@ -24,11 +24,14 @@ use zeroize::Zeroizing;
 /// The length of a volume's key, and of a wrapping key.
 const KEY_BYTES: usize = 32;
 
+/// A key whose memory is zeroed when it is dropped.
+pub type SecretKey = Zeroizing<[u8; KEY_BYTES]>;
+
 /// Generates a random volume key.
 ///
 /// # Errors
 /// When the kernel gives no random bytes.
-pub fn generate() -> Result<Zeroizing<[u8; KEY_BYTES]>, KeyError> {
+pub fn generate() -> Result<SecretKey, KeyError> {
     random()
 }
 

@@ -6,7 +6,7 @@
 use crate::secret_input::{self, Environment};
 use crate::source::LocalSource;
 use crate::wrapped::WrappedKey;
-use crate::{KEY_BYTES, KeyError, random};
+use crate::{KEY_BYTES, KeyError, SecretKey, random};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use aws_lc_rs::{hkdf, hmac};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -19,7 +19,7 @@ const KEY_HINT: &str = "`head -c 32 /dev/urandom | base64` makes a key";
 /// is below 10⁻¹⁸.
 const DISTINCT_BYTES_MIN: usize = 12;
 
-pub(crate) struct WrappingKey(Zeroizing<[u8; KEY_BYTES]>);
+pub(crate) struct WrappingKey(SecretKey);
 
 /// Reads a source's keys. There is at least one, and the first is used for wrapping.
 pub(crate) async fn keys(
@@ -78,7 +78,7 @@ pub enum KeyFileError {
 ///
 /// # Errors
 /// The cause and the remedy, if the text holds no key, several, or one that is not random.
-pub fn single_key(text: &str) -> Result<Zeroizing<[u8; KEY_BYTES]>, KeyFileError> {
+pub fn single_key(text: &str) -> Result<SecretKey, KeyFileError> {
     match <[WrappingKey; 1]>::try_from(parse(text)?) {
         Ok([key]) => Ok(key.0),
         Err(keys) => Err(KeyFileError::Several(keys.len())),
@@ -106,7 +106,7 @@ fn parse(text: &str) -> Result<Vec<WrappingKey>, KeyFileError> {
 }
 
 /// Decodes a key from a line of hex or base64.
-pub(crate) fn decode(line: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
+pub(crate) fn decode(line: &str) -> Option<SecretKey> {
     let mut key = Zeroizing::new([0; KEY_BYTES]);
     if line.len() == 2 * KEY_BYTES {
         return hex::decode_to_slice(line, &mut *key).is_ok().then_some(key);
@@ -133,11 +133,8 @@ impl WrappingKey {
     pub(crate) fn wrap(&self, volume: u128, key: &[u8; KEY_BYTES]) -> Result<String, KeyError> {
         let nonce = *random::<NONCE_LEN>()?;
         let mut body = *key;
-        let Ok(tag) = self.cipher(volume).seal_in_place_separate_tag(
-            Nonce::assume_unique_for_key(nonce),
-            Aad::empty(),
-            &mut body,
-        ) else {
+        let (cipher, unique) = (self.cipher(volume), Nonce::assume_unique_for_key(nonce));
+        let Ok(tag) = cipher.seal_in_place_separate_tag(unique, Aad::empty(), &mut body) else {
             unreachable!("the AES-GCM key has a valid length")
         };
         let sealed = BASE64_STANDARD.encode([&nonce[..], &body, tag.as_ref()].concat());
@@ -145,7 +142,7 @@ impl WrappingKey {
     }
 
     /// Unwraps a key. Returns `None` unless this wrapping key sealed it for this volume.
-    pub(crate) fn open(&self, volume: u128, sealed: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
+    pub(crate) fn open(&self, volume: u128, sealed: &str) -> Option<SecretKey> {
         let mut bytes = Zeroizing::new(BASE64_STANDARD.decode(sealed).ok()?);
         let (nonce, body) = bytes.split_first_chunk_mut()?;
         let nonce = Nonce::assume_unique_for_key(*nonce);

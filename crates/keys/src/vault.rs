@@ -10,9 +10,9 @@ mod url;
 
 pub(crate) use url::{Transit, is_name};
 
-use crate::KEY_BYTES;
 use crate::secret_input::{self, Environment};
 use crate::wrapped::WrappedKey;
+use crate::{KEY_BYTES, SecretKey};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use error::VaultError;
 use reqwest::StatusCode;
@@ -56,7 +56,7 @@ impl Transit {
         volume: u128,
         version: u32,
         sealed: &str,
-    ) -> Result<Option<Zeroizing<[u8; KEY_BYTES]>>, VaultError> {
+    ) -> Result<Option<SecretKey>, VaultError> {
         let ciphertext = format!("vault:v{version}:{sealed}");
         let plain = self.call(environment, "decrypt", "ciphertext", &ciphertext).await?;
         let plain = Zeroizing::new(BASE64_STANDARD.decode(&plain).unwrap_or_default());
@@ -84,11 +84,8 @@ impl Transit {
         let words = words.replace(token.trim(), "…").replace(value, "…");
         let words = words.split_whitespace().flat_map(|word| " ".chars().chain(word.chars()));
         let words: String = words.filter(|c| !c.is_control()).take(WORDS_CHARS_MAX).collect();
-        Err(VaultError::Refused {
-            status: status.as_u16(),
-            words,
-            remedy: self.remedy(status, verb),
-        })
+        let remedy = self.remedy(status, verb);
+        Err(VaultError::Refused { status: status.as_u16(), words, remedy })
     }
 
     fn remedy(&self, status: StatusCode, verb: &str) -> String {

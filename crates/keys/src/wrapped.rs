@@ -28,11 +28,10 @@ impl<'a> WrappedKey<'a> {
             ["hf1", "key", id] => {
                 WrappedKey::Local { id: u64::from_str_radix(id, 16).ok()?, sealed }
             }
-            ["hf1", "vault", name, version] if vault::is_name(name) => WrappedKey::Vault {
-                name,
-                version: version.strip_prefix('v')?.parse().ok()?,
-                sealed,
-            },
+            ["hf1", "vault", name, version] if vault::is_name(name) => {
+                let version = version.strip_prefix('v')?.parse().ok()?;
+                WrappedKey::Vault { name, version, sealed }
+            }
             _ => return None,
         };
         let is_base64 = sealed.chars().all(|c| c.is_ascii_alphanumeric() || "+/=".contains(c));

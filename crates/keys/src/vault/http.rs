@@ -61,15 +61,12 @@ async fn client(to: &Transit, url: &Url, environment: &Environment) -> Result<Cl
         _ if !to.has_tls() => builder.tls_certs_only([]),
         Some(path) => {
             let text = secret_input::read(Path::new(&*path)).await.map_err(|it| tls(&it))?;
-            builder.tls_certs_only(
-                Certificate::from_pem_bundle(text.as_bytes()).map_err(|it| tls(&it))?,
-            )
+            let bundle = Certificate::from_pem_bundle(text.as_bytes()).map_err(|it| tls(&it))?;
+            builder.tls_certs_only(bundle)
         }
         None => builder,
     };
     // Building the client reads the system's certificate authorities.
     let built = tokio::task::spawn_blocking(|| builder.timeout(RESPONSE_TIMEOUT).build()).await;
-    built
-        .map_err(|it| tls(&it))?
-        .map_err(|it| VaultError::Tls(super::error::root_cause(&it).to_string()))
+    built.map_err(|it| tls(&it))?.map_err(|it| tls(super::error::root_cause(&it)))
 }
