@@ -5,7 +5,7 @@ pub(crate) mod read_only;
 mod refusal;
 
 use crate::moves;
-use holdfast_api::types::{AttachVolume, ErrorBody, ErrorCode, Expect};
+use holdfast_api::types::{ApiResult, AttachVolume, ErrorBody, ErrorCode, Expect};
 use holdfast_cluster::{
     Cluster, PROPOSE_MAX, REPORT_MAX, Scope,
     api::{errors, preconditions},
@@ -33,7 +33,7 @@ pub async fn propose(
     volume: &Volume,
     expect: &Expect,
     attach: &AttachVolume,
-) -> Result<(NodeId, Volume), ErrorBody> {
+) -> ApiResult<(NodeId, Volume)> {
     let wanted = resolve(cluster, volume, attach).await?;
     // Below level 2, attachments have no numbers, and commands have no preconditions.
     let has_conditions = !Expect { if_id: None, ..expect.clone() }.is_empty();
@@ -46,11 +46,7 @@ pub async fn propose(
     Ok((wanted.user, changed(cluster, volume, expect, command).await?))
 }
 
-async fn resolve(
-    cluster: &Cluster,
-    volume: &Volume,
-    attach: &AttachVolume,
-) -> Result<Wanted, ErrorBody> {
+async fn resolve(cluster: &Cluster, volume: &Volume, attach: &AttachVolume) -> ApiResult<Wanted> {
     let user = errors::node(cluster, attach.node.as_deref())?;
     let engine = engine_node(cluster, volume, user).await?;
     Ok(Wanted { user, engine, read_only: attach.read_only })
@@ -62,7 +58,7 @@ async fn changed(
     volume: &Volume,
     expect: &Expect,
     change: Command,
-) -> Result<Volume, ErrorBody> {
+) -> ApiResult<Volume> {
     match preconditions::propose(cluster, volume, expect, change.clone()).await? {
         CommandOutcome::Volume(changed) => {
             Ok(Volume { stripes: volume.stripes.clone(), ..changed.into() })
@@ -81,7 +77,7 @@ pub async fn attach(
     name: &str,
     expect: &Expect,
     attach: AttachVolume,
-) -> Result<Option<String>, ErrorBody> {
+) -> ApiResult<Option<String>> {
     let volume = preconditions::volume(cluster, name, expect).await?;
     if attach.read_only {
         let node = errors::node(cluster, attach.node.as_deref())?;
@@ -101,7 +97,7 @@ pub async fn attach_shared(
     name: &str,
     expect: &Expect,
     with: AttachVolume,
-) -> Result<(), ErrorBody> {
+) -> ApiResult<()> {
     let volume = preconditions::volume(cluster, name, expect).await?;
     let wanted = resolve(cluster, &volume, &with).await?;
     let command = plan::shared(&cluster.catalogue(), &volume, wanted)?;
@@ -117,7 +113,7 @@ pub async fn release(
     name: &str,
     expect: &Expect,
     node: &str,
-) -> Result<Option<String>, ErrorBody> {
+) -> ApiResult<Option<String>> {
     let volume = preconditions::volume(cluster, name, expect).await?;
     let node = errors::node(cluster, Some(node))?;
     let before = cluster.catalogue();
@@ -147,7 +143,7 @@ async fn served(
     volume: &Volume,
     node: NodeId,
     read_only: bool,
-) -> Result<(), ErrorBody> {
+) -> ApiResult<()> {
     let mut cause = "its node has not started attaching it yet".to_owned();
     let mut waiting = Retry::every(POLL_INTERVAL).within(ATTACH_MAX).pausing_first();
     let mut joining = None;
@@ -181,11 +177,7 @@ async fn served(
 
 /// Detaches a volume and waits for its engine to stop. Returns a notice if the stop is not
 /// confirmed in time.
-pub async fn detach(
-    cluster: &Cluster,
-    name: &str,
-    expect: &Expect,
-) -> Result<Option<String>, ErrorBody> {
+pub async fn detach(cluster: &Cluster, name: &str, expect: &Expect) -> ApiResult<Option<String>> {
     let volume = preconditions::volume(cluster, name, expect).await?;
     let detach = Command::Detach { volume: volume.id };
     let (now, epoch) = match preconditions::propose(cluster, &volume, expect, detach).await? {
@@ -219,11 +211,7 @@ pub async fn detach(
 
 /// Chooses the node that runs the engine when a volume is attached to `user`, and checks that it has
 /// the volume's key. Only a restricted node does not run the engine itself.
-pub async fn engine_node(
-    cluster: &Cluster,
-    volume: &Volume,
-    user: NodeId,
-) -> Result<NodeId, ErrorBody> {
+pub async fn engine_node(cluster: &Cluster, volume: &Volume, user: NodeId) -> ApiResult<NodeId> {
     let catalogue = cluster.catalogue();
     let nodes = match catalogue.is_restricted(user) {
         true => Box::pin(ranked_hosts(cluster, &catalogue, volume)).await,

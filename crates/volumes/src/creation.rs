@@ -17,7 +17,7 @@ pub use ready::wait_ready;
 pub use refusal::{Difference, Refusal};
 pub use request::{Request, check_size, check_stripes, compare, required_level, take_lacking};
 
-use holdfast_api::types::{CreateVolume, ErrorBody};
+use holdfast_api::types::{ApiResult, CreateVolume};
 use holdfast_cluster::{Cluster, api::errors, security::Security};
 use holdfast_meta::planner::PART_REPLICAS_MAX;
 
@@ -28,7 +28,7 @@ pub async fn create(
     cluster: &Cluster,
     security: &Security,
     create: CreateVolume,
-) -> Result<Option<String>, ErrorBody> {
+) -> ApiResult<Option<String>> {
     create_from(cluster, security, &Request::empty(errors::parse(&create.name)?, create)).await
 }
 

@@ -1,6 +1,6 @@
 //! Shows and sets the cluster's defaults for creating and deleting volumes.
 
-use holdfast_api::types::{ErrorBody, ErrorCode, SetDefaults, VolumeDefaults};
+use holdfast_api::types::{ApiResult, ErrorBody, ErrorCode, SetDefaults, VolumeDefaults};
 use holdfast_cluster::{Cluster, api::errors};
 use holdfast_meta::{Command, FeatureLevel, MEMBERS_MAX, ProvisioningChange, TrashChange};
 
@@ -15,7 +15,7 @@ pub fn show(cluster: &Cluster) -> VolumeDefaults {
     }
 }
 
-pub async fn set(cluster: &Cluster, set: SetDefaults) -> Result<VolumeDefaults, ErrorBody> {
+pub async fn set(cluster: &Cluster, set: SetDefaults) -> ApiResult<VolumeDefaults> {
     let commands = plan(&set)?;
     if set.replicas.is_some() {
         errors::require_level(cluster, FeatureLevel::V9).await?;
@@ -38,7 +38,7 @@ fn unless_zero<T: Default + PartialEq>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }
 
-fn plan(set: &SetDefaults) -> Result<Vec<Command>, ErrorBody> {
+fn plan(set: &SetDefaults) -> ApiResult<Vec<Command>> {
     let invalid = |message: &str, remedy| Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
     if *set == SetDefaults::default() {
         let remedy = "give replicas, min_replicas, trash_s or overcommit_percent";

@@ -6,7 +6,7 @@ use crate::{
     overcommit, provisioning, settings,
     trash::room,
 };
-use holdfast_api::types::{ErrorBody, ErrorCode, Expect, Reason, ResizeVolume};
+use holdfast_api::types::{ApiResult, ErrorBody, ErrorCode, Expect, Reason, ResizeVolume};
 use holdfast_cluster::{
     Cluster, PendingGrowths, RoomFacts,
     api::{errors, preconditions},
@@ -51,7 +51,7 @@ pub async fn resize(
     name: &str,
     expect: &Expect,
     resize: ResizeVolume,
-) -> Result<Option<String>, ErrorBody> {
+) -> ApiResult<Option<String>> {
     check_size(resize.size_bytes).map_err(|refusal| refusal.answer(cluster))?;
     let volume = preconditions::volume(cluster, name, expect).await?;
     let change = Change::Size(resize.size_bytes);
@@ -82,7 +82,7 @@ impl Growth {
     ///
     /// The growth outlasts the request, because the planner may move the replicas of the smaller volume
     /// back. A growth that another one has replaced lasts only as long as its request waits.
-    pub(crate) async fn run(self, cluster: &Cluster) -> Result<(), ErrorBody> {
+    pub(crate) async fn run(self, cluster: &Cluster) -> ApiResult<()> {
         let refusal = match self.apply(cluster, &self.volume).await {
             Err(refusal) if refusal.reason == Reason::NoPlace => refusal,
             decided => return decided,
@@ -129,7 +129,7 @@ impl Growth {
 
     /// The volume in `catalogue`, and what the change would make of it. This fails if the change would
     /// undo a setting that has changed since the request.
-    fn outcome(&self, catalogue: &Catalogue) -> Result<(Volume, Volume), ErrorBody> {
+    fn outcome(&self, catalogue: &Catalogue) -> ApiResult<(Volume, Volume)> {
         let Volume { id, name, settings, .. } = &self.volume;
         let now = catalogue.volume(*id).ok_or_else(|| errors::no_volume(name.as_str()))?;
         let mut after = now.clone();
@@ -146,7 +146,7 @@ impl Growth {
         Ok((now.clone(), after))
     }
 
-    async fn apply(&self, cluster: &Cluster, volume: &Volume) -> Result<(), ErrorBody> {
+    async fn apply(&self, cluster: &Cluster, volume: &Volume) -> ApiResult<()> {
         let expect = &self.expect;
         let resize = match &self.change {
             Change::Size(size_bytes) => {
@@ -168,7 +168,7 @@ impl Growth {
         cluster: &Cluster,
         mut refusal: ErrorBody,
         dismissal: impl Future<Output = ()>,
-    ) -> Result<(), ErrorBody> {
+    ) -> ApiResult<()> {
         let (deadline, mut dismissal) = (Instant::now() + MOVES_MAX, pin!(dismissal));
         // Each round moves one replica of each stripe, and a cancelled move may need another.
         let mut rounds = Retry::every(POLL_INTERVAL).at_most(2 * MEMBERS_MAX);
@@ -199,11 +199,7 @@ pub(crate) fn cancel_reservation(cluster: &Cluster, volume: VolumeId) {
 }
 
 /// Starts one round of moves, and waits for its end. Returns `false` if no move would help.
-async fn move_replicas(
-    cluster: &Cluster,
-    after: &Volume,
-    until: Instant,
-) -> Result<bool, ErrorBody> {
+async fn move_replicas(cluster: &Cluster, after: &Volume, until: Instant) -> ApiResult<bool> {
     let facts = Box::pin(room::observe(cluster, &[], after.settings.reserve)).await;
     let Some(commands) = plan(&facts, after) else { return Ok(false) };
     for command in commands {

@@ -4,7 +4,7 @@ pub(crate) mod observe;
 mod plan;
 
 use crate::attach::read_only;
-use holdfast_api::types::{ErrorBody, Expect, MoveVolume, RelayVolume};
+use holdfast_api::types::{ApiResult, Expect, MoveVolume, RelayVolume};
 use holdfast_cluster::{
     Cluster,
     api::{errors, preconditions},
@@ -25,7 +25,7 @@ pub async fn move_engine(
     name: &str,
     expect: &Expect,
     wanted: MoveVolume,
-) -> Result<(), ErrorBody> {
+) -> ApiResult<()> {
     let volume = preconditions::volume(cluster, name, expect).await?;
     let to = errors::node(cluster, Some(&wanted.node))?;
     errors::check_key(cluster, to, &volume).await?;
@@ -70,7 +70,7 @@ pub(crate) async fn check_takeover(
     cluster: &Cluster,
     volume: &Volume,
     (user, engine): (NodeId, NodeId),
-) -> Result<(), ErrorBody> {
+) -> ApiResult<()> {
     let needs = plan::needs_of_takeover(volume, user, engine);
     match Box::pin(observe::check(cluster, volume, needs)).await {
         Err(refusal) if observe::is_served(cluster, volume).await => Err(refusal.into()),
@@ -83,7 +83,7 @@ pub(crate) async fn check_new_user(
     cluster: &Cluster,
     volume: &Volume,
     node: NodeId,
-) -> Result<(), ErrorBody> {
+) -> ApiResult<()> {
     let needs = plan::needs_of_new_user(&cluster.catalogue(), volume, node);
     Ok(Box::pin(observe::check(cluster, volume, needs)).await?)
 }
@@ -94,7 +94,7 @@ pub async fn relay(
     name: &str,
     expect: &Expect,
     wanted: RelayVolume,
-) -> Result<Option<String>, ErrorBody> {
+) -> ApiResult<Option<String>> {
     let volume = preconditions::volume(cluster, name, expect).await?;
     let node = errors::node(cluster, Some(&wanted.node))?;
     if !wanted.relays && volume.readers.contains(&node) {
@@ -115,7 +115,7 @@ pub(crate) async fn set_relay(
     expect: &Expect,
     node: NodeId,
     relays: bool,
-) -> Result<(), ErrorBody> {
+) -> ApiResult<()> {
     let command = Command::Relay { volume: volume.id, node, relays };
     preconditions::propose(cluster, volume, expect, command).await.map(drop)
 }

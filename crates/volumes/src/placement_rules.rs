@@ -2,8 +2,8 @@
 
 use crate::repair::{observe_cluster, sharing::cost_warning};
 use holdfast_api::types::{
-    ChangeTags, ErrorBody, ErrorCode, MovePlan, PlannedMove, RebalanceCluster, SetDiskLimits,
-    StuckReplica,
+    ApiResult, ChangeTags, ErrorBody, ErrorCode, MovePlan, PlannedMove, RebalanceCluster,
+    SetDiskLimits, StuckReplica,
 };
 use holdfast_cluster::{Cluster, api::errors, name_of};
 use holdfast_meta::{
@@ -14,32 +14,24 @@ use holdfast_types::{DriveId, NodeId};
 use std::collections::BTreeSet;
 
 /// Parses the tags of a request.
-fn tags(words: &[String]) -> Result<Tags, ErrorBody> {
+fn tags(words: &[String]) -> ApiResult<Tags> {
     let tags = words.iter().map(|word| word.parse()).collect::<Result<_, BadTag>>();
     tags.map_err(|bad| ErrorBody::new(ErrorCode::Invalid, bad.to_string(), ""))
 }
 
-fn tag_change(owner: TagOwner, change: &ChangeTags) -> Result<Command, ErrorBody> {
+fn tag_change(owner: TagOwner, change: &ChangeTags) -> ApiResult<Command> {
     Ok(Command::ChangeTags { owner, add: tags(&change.add)?, remove: tags(&change.remove)? })
 }
 
 /// Tags a node, by name or id.
-pub async fn tag_node(
-    cluster: &Cluster,
-    node: &str,
-    change: &ChangeTags,
-) -> Result<NodeId, ErrorBody> {
+pub async fn tag_node(cluster: &Cluster, node: &str, change: &ChangeTags) -> ApiResult<NodeId> {
     errors::catch_up(cluster).await?;
     let node = errors::node(cluster, Some(node))?;
     errors::propose(cluster, tag_change(TagOwner::Node(node), change)?).await?;
     Ok(node)
 }
 
-pub async fn tag_disk(
-    cluster: &Cluster,
-    disk: &str,
-    change: &ChangeTags,
-) -> Result<DriveId, ErrorBody> {
+pub async fn tag_disk(cluster: &Cluster, disk: &str, change: &ChangeTags) -> ApiResult<DriveId> {
     errors::catch_up(cluster).await?;
     let drive = errors::disk(cluster, disk)?.id;
     errors::propose(cluster, tag_change(TagOwner::Disk(drive), change)?).await?;
@@ -47,11 +39,7 @@ pub async fn tag_disk(
 }
 
 /// Sets a disk's fill limits, or restores the defaults if the request has none.
-pub async fn set_limits(
-    cluster: &Cluster,
-    disk: &str,
-    set: SetDiskLimits,
-) -> Result<DriveId, ErrorBody> {
+pub async fn set_limits(cluster: &Cluster, disk: &str, set: SetDiskLimits) -> ApiResult<DriveId> {
     let drive = errors::disk(cluster, disk)?.id;
     let held = cluster.catalogue().fill_limits(drive).unwrap_or(cluster.rules.fill_limits);
     let SetDiskLimits { nearly_full, full } = set;
@@ -64,7 +52,7 @@ pub async fn set_limits(
 }
 
 /// Starts or previews a rebalance, and returns the planned moves.
-pub async fn rebalance(cluster: &Cluster, wanted: RebalanceCluster) -> Result<MovePlan, ErrorBody> {
+pub async fn rebalance(cluster: &Cluster, wanted: RebalanceCluster) -> ApiResult<MovePlan> {
     errors::catch_up(cluster).await?;
     let volume = wanted.volume.map(|name| errors::volume(cluster, &name)).transpose()?;
     let volume = volume.map(|volume| volume.id);
@@ -78,21 +66,17 @@ pub async fn rebalance(cluster: &Cluster, wanted: RebalanceCluster) -> Result<Mo
 }
 
 /// What draining a node would move.
-pub async fn preview_drain(cluster: &Cluster, node: &str) -> Result<MovePlan, ErrorBody> {
+pub async fn preview_drain(cluster: &Cluster, node: &str) -> ApiResult<MovePlan> {
     Ok(drain_plan(cluster, TagOwner::Node(errors::node(cluster, Some(node))?)).await)
 }
 
 /// What draining a disk would move.
-pub async fn preview_disk_drain(cluster: &Cluster, disk: &str) -> Result<MovePlan, ErrorBody> {
+pub async fn preview_disk_drain(cluster: &Cluster, disk: &str) -> ApiResult<MovePlan> {
     Ok(drain_plan(cluster, TagOwner::Disk(errors::disk(cluster, disk)?.id)).await)
 }
 
 /// Starts or cancels the drain of a disk.
-pub async fn drain_disk(
-    cluster: &Cluster,
-    disk: &str,
-    draining: bool,
-) -> Result<DriveId, ErrorBody> {
+pub async fn drain_disk(cluster: &Cluster, disk: &str, draining: bool) -> ApiResult<DriveId> {
     errors::catch_up(cluster).await?;
     let drive = errors::disk(cluster, disk)?.id;
     if cluster.catalogue().drive(drive).is_some_and(|it| it.draining) != draining {

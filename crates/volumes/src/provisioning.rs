@@ -1,6 +1,6 @@
 //! Claims reserved space (ADR 0111).
 
-use holdfast_api::types::{ErrorBody, Expect};
+use holdfast_api::types::{ApiResult, Expect};
 use holdfast_cluster::{
     Cluster,
     api::{errors, preconditions},
@@ -15,7 +15,7 @@ pub(crate) async fn claim_and_propose(
     volume: &Volume,
     expect: &Expect,
     command: Command,
-) -> Result<(), ErrorBody> {
+) -> ApiResult<()> {
     preconditions::rehearse(cluster, volume, expect, &command)?;
     let claims = cluster.claim_for(volume.id, &command).await;
     let claims = claims.map_err(|it| errors::refused(cluster, it.into()))?;
@@ -47,7 +47,7 @@ pub(crate) async fn reclaim(
     cluster: &Cluster,
     volume: &Volume,
     undelete: &Command,
-) -> Result<Option<String>, ErrorBody> {
+) -> ApiResult<Option<String>> {
     let Err(Rejected::NoPlacement(cause)) = cluster.claim_for(volume.id, undelete).await else {
         return Ok(None);
     };

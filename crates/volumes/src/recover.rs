@@ -18,7 +18,7 @@ mod selection;
 mod snapshots;
 mod survey;
 
-use holdfast_api::types::{ErrorBody, ErrorCode, Expect, RecoverVolume, Recovery};
+use holdfast_api::types::{ApiResult, ErrorBody, ErrorCode, Expect, RecoverVolume, Recovery};
 use holdfast_cluster::{
     Cluster,
     api::{errors, preconditions},
@@ -42,7 +42,7 @@ const CHECK_MAX: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The dry run: reports a volume's surviving replicas, and what a recovery from each would lose.
-pub async fn show(cluster: &Cluster, name: &str) -> Result<Recovery, ErrorBody> {
+pub async fn show(cluster: &Cluster, name: &str) -> ApiResult<Recovery> {
     let catalogue = cluster.catalogue();
     let volume = errors::volume(cluster, name)?;
     let stripes = observe::stripes(cluster, &catalogue, volume.stripes().collect()).await;
@@ -58,7 +58,7 @@ pub async fn recover(
     name: &str,
     expect: &Expect,
     request: RecoverVolume,
-) -> Result<String, ErrorBody> {
+) -> ApiResult<String> {
     plan::check_consent(&request).map_err(|it| it.into_error(cluster))?;
     let mut notice = Box::pin(recover_volume(cluster, name, expect.clone(), request)).await?;
     snapshots::wait_for_check(cluster, errors::volume(cluster, name)?.id).await;
@@ -80,7 +80,7 @@ pub async fn recover(
     Ok(notice)
 }
 
-async fn recover_view(cluster: &Cluster, name: &str) -> Result<(), ErrorBody> {
+async fn recover_view(cluster: &Cluster, name: &str) -> ApiResult<()> {
     for _ in errors::volume(cluster, name)?.id.stripes() {
         let Recovery { needed, best, reason, .. } = show(cluster, name).await?;
         if !needed {
@@ -99,7 +99,7 @@ async fn recover_volume(
     name: &str,
     mut expect: Expect,
     mut request: RecoverVolume,
-) -> Result<String, ErrorBody> {
+) -> ApiResult<String> {
     let refused = |refusal: Refusal| refusal.into_error(cluster);
     errors::catch_up(cluster).await?;
     let id = errors::volume(cluster, name)?.id;
@@ -147,7 +147,7 @@ async fn current_facts(
     id: VolumeId,
     only: Option<StripeId>,
     expect: &Expect,
-) -> Result<Facts, ErrorBody> {
+) -> ApiResult<Facts> {
     errors::catch_up(cluster).await?;
     let catalogue = cluster.catalogue();
     let volume = catalogue.volume(id).ok_or_else(|| errors::no_volume(&id.to_string()))?;
@@ -155,7 +155,7 @@ async fn current_facts(
     Ok(Box::pin(observe::facts(cluster, &catalogue, volume, only)).await)
 }
 
-async fn stop_engine(cluster: &Cluster, id: VolumeId, stop: plan::Stop) -> Result<(), ErrorBody> {
+async fn stop_engine(cluster: &Cluster, id: VolumeId, stop: plan::Stop) -> ApiResult<()> {
     propose_all(cluster, stop.commands).await.map_err(|error| errors::refused(cluster, error))?;
     let has_stopped = || async move {
         let report = cluster.volume_report(stop.node, id).await.ok()?;
@@ -172,7 +172,7 @@ async fn recover_stripe(
     from: &str,
     expect: &Expect,
     mut observed: Option<Facts>,
-) -> Result<String, ErrorBody> {
+) -> ApiResult<String> {
     let refused = |refusal: Refusal| refusal.into_error(cluster);
     let (history, check_until) = (HistoryId::random(), Instant::now() + CHECK_MAX);
     let mut attempts_left = ATTEMPTS_MAX;

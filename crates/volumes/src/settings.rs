@@ -7,7 +7,7 @@ use crate::{
     growth::{self, Change, Growth},
     provisioning,
 };
-use holdfast_api::types::{ErrorBody, Expect, VolumePatch};
+use holdfast_api::types::{ApiResult, Expect, VolumePatch};
 use holdfast_cluster::{
     Cluster,
     api::{errors, preconditions},
@@ -21,7 +21,7 @@ pub async fn change(
     name: &str,
     expect: &Expect,
     wanted: &VolumePatch,
-) -> Result<Plan, ErrorBody> {
+) -> ApiResult<Plan> {
     let plan = observe_and_plan(cluster, name, expect, wanted).await?;
     let (volume, entry) = (plan.before.clone(), plan.entry.clone());
     if plan.patch.reserve == Some(true) {
@@ -42,7 +42,7 @@ pub async fn rehearse(
     name: &str,
     expect: &Expect,
     wanted: &VolumePatch,
-) -> Result<Plan, ErrorBody> {
+) -> ApiResult<Plan> {
     let plan = observe_and_plan(cluster, name, expect, wanted).await?;
     if !lower(cluster, &plan.after, plan.entry.clone()).await?.is_empty() {
         preconditions::compare(cluster, &plan.after, expect)?;
@@ -58,7 +58,7 @@ async fn observe_and_plan(
     name: &str,
     expect: &Expect,
     wanted: &VolumePatch,
-) -> Result<Plan, ErrorBody> {
+) -> ApiResult<Plan> {
     let volume = preconditions::volume(cluster, name, expect).await?;
     plan::plan(&cluster.catalogue(), &volume, wanted).map_err(|refusal| refusal.answer(cluster))
 }
@@ -69,7 +69,7 @@ pub async fn apply(
     volume: &Volume,
     expect: &Expect,
     patch: SettingsPatch,
-) -> Result<(), ErrorBody> {
+) -> ApiResult<()> {
     for command in lower(cluster, volume, patch).await? {
         provisioning::claim_and_propose(cluster, volume, expect, command).await?;
     }
@@ -82,7 +82,7 @@ async fn lower(
     cluster: &Cluster,
     volume: &Volume,
     patch: SettingsPatch,
-) -> Result<Vec<Command>, ErrorBody> {
+) -> ApiResult<Vec<Command>> {
     if patch == SettingsPatch::default() {
         return Ok(Vec::new());
     }

@@ -7,7 +7,7 @@ use super::{
     served,
 };
 use crate::moves::{move_engine, set_relay};
-use holdfast_api::types::{ErrorBody, Expect, MoveVolume};
+use holdfast_api::types::{ApiResult, Expect, MoveVolume};
 use holdfast_cluster::{
     Cluster, PROPOSE_MAX,
     api::{errors, preconditions},
@@ -29,7 +29,7 @@ pub(crate) async fn attach(
     volume: &Volume,
     expect: &Expect,
     node: NodeId,
-) -> Result<ControlFlow<Option<String>>, ErrorBody> {
+) -> ApiResult<ControlFlow<Option<String>>> {
     let plan = plan::read_only(&cluster.catalogue(), volume, node);
     if plan != Ok(ReadOnly::Held) {
         preconditions::compare(cluster, volume, expect)?;
@@ -68,11 +68,7 @@ pub(crate) async fn attach(
 }
 
 /// Checks that no client is connected to `nodes`.
-async fn require_idle(
-    cluster: &Cluster,
-    volume: &Volume,
-    nodes: Vec<NodeId>,
-) -> Result<(), ErrorBody> {
+async fn require_idle(cluster: &Cluster, volume: &Volume, nodes: Vec<NodeId>) -> ApiResult<()> {
     for node in nodes {
         let is_idle =
             || async move { cluster.usage(node, volume.id).await.clients.is_empty().then_some(()) };
@@ -87,7 +83,7 @@ async fn require_idle(
 
 /// Ends a node's read-only access. If the engine has failed over to that node, this first moves it
 /// back to a node that holds the attachment.
-pub(crate) async fn end(cluster: &Cluster, volume: &Volume, node: NodeId) -> Result<(), ErrorBody> {
+pub(crate) async fn end(cluster: &Cluster, volume: &Volume, node: NodeId) -> ApiResult<()> {
     if let Some(holder) = plan::refuge(&cluster.catalogue(), volume, node)? {
         let home = MoveVolume { node: holder.to_string() };
         move_engine(cluster, volume.name.as_str(), &Expect::default(), home).await?;

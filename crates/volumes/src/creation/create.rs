@@ -13,7 +13,7 @@ use crate::{
     overcommit, settings,
     trash::room::{self, Opening, Wanted},
 };
-use holdfast_api::types::{ErrorBody, ErrorCode, Expect, Reason};
+use holdfast_api::types::{ApiResult, ErrorBody, ErrorCode, Expect, Reason};
 use holdfast_cluster::{
     Cluster,
     api::errors,
@@ -31,7 +31,7 @@ pub async fn create_from(
     cluster: &Cluster,
     security: &Security,
     request: &Request,
-) -> Result<Option<String>, ErrorBody> {
+) -> ApiResult<Option<String>> {
     let began = Instant::now();
     loop {
         let before = cluster.catalogue();
@@ -50,7 +50,7 @@ pub async fn rehearse(
     cluster: &Cluster,
     security: &Security,
     request: &Request,
-) -> Result<Creation, ErrorBody> {
+) -> ApiResult<Creation> {
     let settings = admit(cluster, request).await?;
     match plan_without_trash(cluster, security, request, &settings).await? {
         Some((_, new)) => Ok(new),
@@ -62,7 +62,7 @@ async fn try_create(
     cluster: &Cluster,
     security: &Security,
     request: &Request,
-) -> Result<Option<String>, ErrorBody> {
+) -> ApiResult<Option<String>> {
     let settings = admit(cluster, request).await?;
     if let Some(held) = cluster.catalogue().by_name(&request.name) {
         return repeat(cluster, request, held).await;
@@ -90,7 +90,7 @@ async fn try_create(
 }
 
 /// Checks the request against the current catalogue, and returns the volume's settings.
-async fn admit(cluster: &Cluster, request: &Request) -> Result<VolumeSettings, ErrorBody> {
+async fn admit(cluster: &Cluster, request: &Request) -> ApiResult<VolumeSettings> {
     // Invalid values are refused even if the metadata group is unavailable.
     let settings = || {
         let catalogue = cluster.catalogue();
@@ -109,7 +109,7 @@ async fn observe_and_plan(
     request: &Request,
     settings: &VolumeSettings,
     catalogue: &Catalogue,
-) -> Result<Creation, ErrorBody> {
+) -> ApiResult<Creation> {
     let id = VolumeId::random().with_stripes(request.stripes());
     let mut facts = Facts {
         catalogue,
@@ -149,7 +149,7 @@ async fn plan_without_trash(
     security: &Security,
     request: &Request,
     settings: &VolumeSettings,
-) -> Result<Option<(Opening, Creation)>, ErrorBody> {
+) -> ApiResult<Option<(Opening, Creation)>> {
     let wanted = Wanted {
         request: plan::stripe(request, settings, settings.replicas),
         fewest: plan::fewest_replicas(request, settings),
@@ -164,11 +164,7 @@ async fn plan_without_trash(
     }
 }
 
-async fn repeat(
-    cluster: &Cluster,
-    request: &Request,
-    held: &Volume,
-) -> Result<Option<String>, ErrorBody> {
+async fn repeat(cluster: &Cluster, request: &Request, held: &Volume) -> ApiResult<Option<String>> {
     complete(cluster, held, request.repeat(held).map_err(|it| it.answer(cluster))?).await
 }
 
@@ -177,7 +173,7 @@ pub async fn complete(
     cluster: &Cluster,
     held: &Volume,
     lacking: SettingsPatch,
-) -> Result<Option<String>, ErrorBody> {
+) -> ApiResult<Option<String>> {
     let level = cluster.meta.feature_level();
     check_completion(held, &lacking, level).map_err(|it| it.answer(cluster))?;
     settings::apply(cluster, held, &Expect::default(), lacking).await?;
@@ -185,11 +181,7 @@ pub async fn complete(
 }
 
 /// Waits for a volume that has started with `count` replicas, and returns the warnings about it.
-async fn report(
-    cluster: &Cluster,
-    id: VolumeId,
-    count: usize,
-) -> Result<Option<String>, ErrorBody> {
+async fn report(cluster: &Cluster, id: VolumeId, count: usize) -> ApiResult<Option<String>> {
     let missing = wait_ready(cluster, id).await?;
     let Some(volume) = cluster.volume(id) else { return Ok(missing) };
     let wanted = volume.settings.replicas;

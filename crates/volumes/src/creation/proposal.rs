@@ -1,7 +1,7 @@
 //! Proposes the creation of a volume.
 
 use crate::provisioning::propose_claimed;
-use holdfast_api::types::ErrorBody;
+use holdfast_api::types::{ApiResult, ErrorBody};
 use holdfast_cluster::{Cluster, PROPOSE_MAX, api::errors, runner::Retry};
 use holdfast_meta::{Command, Creation, ProposeError};
 use std::{collections::BTreeSet, time::Duration};
@@ -14,11 +14,7 @@ const RETRY_MAX: Duration = Duration::from_millis(200);
 
 /// Creates a volume with its settings. An older feature level needs several entries for that, so a task
 /// proposes them, which continues if the client disconnects.
-pub async fn propose(
-    cluster: &Cluster,
-    new: Creation,
-    has_default_count: bool,
-) -> Result<(), ErrorBody> {
+pub async fn propose(cluster: &Cluster, new: Creation, has_default_count: bool) -> ApiResult<()> {
     let id = new.volume.id;
     let (create, further) = new.lower(cluster.meta.feature_level(), has_default_count);
     if let Some(level) = further.iter().map(Command::minimum_level).max() {

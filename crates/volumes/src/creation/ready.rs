@@ -1,7 +1,7 @@
 //! Waits until the replicas of a new volume exist.
 
 use super::disks::healthy_disks;
-use holdfast_api::types::{ErrorBody, ErrorCode};
+use holdfast_api::types::{ApiResult, ErrorBody, ErrorCode};
 use holdfast_cluster::{APPLY_MAX, Cluster, api::errors, name_in};
 use holdfast_meta::{Catalogue, ReplicaMember, StripeRef, Volume};
 use holdfast_types::VolumeId;
@@ -13,7 +13,7 @@ const CREATE_MAX: Duration = Duration::from_secs(20);
 const ALL_READY_MAX: Duration = Duration::from_secs(3);
 
 /// Waits for a quorum of a new volume's replicas, and briefly for the rest.
-pub async fn wait_ready(cluster: &Cluster, id: VolumeId) -> Result<Option<String>, ErrorBody> {
+pub async fn wait_ready(cluster: &Cluster, id: VolumeId) -> ApiResult<Option<String>> {
     let (began, mut limit) = (Instant::now(), CREATE_MAX);
     let mut catalogues = cluster.meta.catalogue();
     // A pass that has just ended needs a moment to report its replicas.
@@ -46,7 +46,7 @@ async fn count_applying(cluster: &Cluster, mut members: Vec<ReplicaMember>) -> u
 }
 
 enum Step {
-    Answer(Result<Option<String>, ErrorBody>),
+    Answer(ApiResult<Option<String>>),
     Wait(Duration),
     /// The wait goes on if enough `members` for a quorum are still being stored.
     WaitIfApplying {

@@ -3,7 +3,7 @@
 
 mod plan;
 
-use holdfast_api::types::{ErrorBody, StrayVolume};
+use holdfast_api::types::{ApiResult, StrayVolume};
 use holdfast_cluster::{
     Cluster, REPORT_MAX,
     api::errors,
@@ -56,7 +56,7 @@ pub async fn list(cluster: &Cluster) -> Vec<StrayVolume> {
 }
 
 /// Adopts an orphan by its id, or by its name if that is unique. Returns the adopted volume's name.
-pub async fn adopt(cluster: &Cluster, which: &str) -> Result<String, ErrorBody> {
+pub async fn adopt(cluster: &Cluster, which: &str) -> ApiResult<String> {
     // The barrier keeps a volume that was just adopted from still appearing as an orphan.
     errors::catch_up(cluster).await?;
     let orphans = collect(cluster).await;

@@ -2,7 +2,7 @@
 
 use super::compare::{ComparedReplica, copies, drive};
 use holdfast_api::types::{
-    Difference, ErrorBody, ErrorCode, Verdict, VerifiedReplica, VerifyReport,
+    ApiResult, Difference, ErrorBody, ErrorCode, Verdict, VerifiedReplica, VerifyReport,
 };
 use holdfast_cluster::{Cluster, api::errors, name_of};
 use holdfast_engine::scrub::{Walk, WalkResult};
@@ -10,7 +10,7 @@ use holdfast_meta::StripeRef;
 use holdfast_types::advice;
 
 /// Compares the replicas of the volume of that name.
-pub async fn verify(cluster: &Cluster, name: &str) -> Result<VerifyReport, ErrorBody> {
+pub async fn verify(cluster: &Cluster, name: &str) -> ApiResult<VerifyReport> {
     let volume = errors::volume(cluster, name)?;
     if let Some(missing) = volume.missing_stripes().next() {
         let message =
@@ -35,10 +35,7 @@ pub async fn verify(cluster: &Cluster, name: &str) -> Result<VerifyReport, Error
     Ok(whole)
 }
 
-async fn verify_stripe(
-    cluster: &Cluster,
-    stripe: StripeRef<'_>,
-) -> Result<VerifyReport, ErrorBody> {
+async fn verify_stripe(cluster: &Cluster, stripe: StripeRef<'_>) -> ApiResult<VerifyReport> {
     let copies = copies(cluster, stripe);
     let walked = drive(cluster, stripe, &copies, Walk::new(copies.len(), 0..u64::MAX)).await;
     report(cluster, stripe, &copies, walked)
@@ -49,7 +46,7 @@ fn report(
     stripe: StripeRef<'_>,
     copies: &[ComparedReplica],
     WalkResult { at, slots, found, errors, .. }: WalkResult,
-) -> Result<VerifyReport, ErrorBody> {
+) -> ApiResult<VerifyReport> {
     let Some(at) = at else {
         let causes = Vec::from_iter(errors.into_iter().flatten()).join("; ");
         let name = stripe.volume.described_name();

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{creation::both, provisioning};
 use holdfast_api::types::{
-    DeletedVolume, ErrorBody, Expect, PurgeVolume, Reason, TrashVolume, UndeleteVolume,
+    ApiResult, DeletedVolume, Expect, PurgeVolume, Reason, TrashVolume, UndeleteVolume,
 };
 use holdfast_cluster::{
     Cluster, Scope,
@@ -25,7 +25,7 @@ pub async fn delete(
     name: &str,
     expect: &Expect,
     trash: Option<TrashVolume>,
-) -> Result<(), ErrorBody> {
+) -> ApiResult<()> {
     let volume = match preconditions::volume(cluster, name, expect).await {
         // A deletion by id is idempotent: the caller's volume is already gone.
         Err(error) if error.reason == Reason::NoVolume && expect.if_id.is_some() => return Ok(()),
@@ -59,7 +59,7 @@ pub async fn delete(
     Ok(())
 }
 
-async fn purge_on_request(cluster: &Cluster, volume: &Volume) -> Result<(), ErrorBody> {
+async fn purge_on_request(cluster: &Cluster, volume: &Volume) -> ApiResult<()> {
     purge(cluster, volume, Grounds::REQUEST).await.map_err(|error| errors::refused(cluster, error))
 }
 
@@ -101,7 +101,7 @@ pub async fn undelete(
     text: &str,
     wanted: UndeleteVolume,
     lost_settings: fn(&Catalogue, &Volume) -> Option<String>,
-) -> Result<(VolumeName, Option<String>), ErrorBody> {
+) -> ApiResult<(VolumeName, Option<String>)> {
     let new_name: Option<VolumeName> = wanted.name.as_deref().map(errors::parse).transpose()?;
     errors::catch_up(cluster).await?;
     let catalogue = cluster.catalogue();
@@ -132,7 +132,7 @@ async fn pin_and_undelete(
     cluster: Cluster,
     volume: Volume,
     undelete: Command,
-) -> Result<Option<String>, ErrorBody> {
+) -> ApiResult<Option<String>> {
     let propose = |command| errors::propose(&cluster, command);
     let must_pin = volume.settings.reserve && cluster.meta.feature_level() >= FeatureLevel::V9;
     let term = volume.trash_term().filter(|_| must_pin);
@@ -168,11 +168,7 @@ fn missing_replicas(volume: &Volume, name: &VolumeName) -> Option<String> {
     })
 }
 
-pub async fn purge_deleted(
-    cluster: &Cluster,
-    text: &str,
-    wanted: PurgeVolume,
-) -> Result<(), ErrorBody> {
+pub async fn purge_deleted(cluster: &Cluster, text: &str, wanted: PurgeVolume) -> ApiResult<()> {
     errors::catch_up(cluster).await?;
     purge_on_request(cluster, plan::purge(&cluster.catalogue(), text, wanted)?).await
 }

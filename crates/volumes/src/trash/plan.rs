@@ -1,7 +1,7 @@
 //! Decides what a request to delete, undelete or purge a volume does. This module performs no I/O.
 
 use holdfast_api::types::{
-    ErrorBody, ErrorCode, PurgeVolume, Reason, TRASH_S_DEFAULT, TrashVolume,
+    ApiResult, ErrorBody, ErrorCode, PurgeVolume, Reason, TRASH_S_DEFAULT, TrashVolume,
 };
 use holdfast_cluster::api::errors;
 use holdfast_local::clock::format_time;
@@ -24,7 +24,7 @@ pub(super) fn deletion(
     volume: &Volume,
     name: &str,
     trash: Option<TrashVolume>,
-) -> Result<Deletion, ErrorBody> {
+) -> ApiResult<Deletion> {
     if volume.name.is_snapshot_view()
         || volume.keeps_only_snapshots() && !catalogue.is_forgettable(volume)
     {
@@ -60,7 +60,7 @@ pub(super) fn undeletion<'a>(
     catalogue: &'a Catalogue,
     text: &str,
     new_name: Option<VolumeName>,
-) -> Result<Undeletion<'a>, ErrorBody> {
+) -> ApiResult<Undeletion<'a>> {
     // Only an id shows that a request is a retry. A name may have meant a volume that has expired.
     if let Some(live) = text.parse().ok().and_then(|id| catalogue.volume(id))
         && live.phase == LifecyclePhase::Active
@@ -84,7 +84,7 @@ pub(super) fn purge<'a>(
     catalogue: &'a Catalogue,
     text: &str,
     wanted: PurgeVolume,
-) -> Result<&'a Volume, ErrorBody> {
+) -> ApiResult<&'a Volume> {
     let volume = find(catalogue, text)?;
     if wanted.if_stay.is_some_and(|it| volume.stay_in_trash() != Some(it)) {
         let message = format!(
@@ -97,7 +97,7 @@ pub(super) fn purge<'a>(
 }
 
 /// The one volume in the trash that has this id or name.
-fn find<'a>(catalogue: &'a Catalogue, text: &str) -> Result<&'a Volume, ErrorBody> {
+fn find<'a>(catalogue: &'a Catalogue, text: &str) -> ApiResult<&'a Volume> {
     let name: VolumeName = errors::parse(text)?;
     if let Some(volume) = text.parse().ok().and_then(|id| catalogue.trash().find(|it| it.id == id))
     {

@@ -2,7 +2,7 @@
 
 use super::unrestored_on;
 use crate::repair::observe_cluster;
-use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
+use holdfast_api::types::{ApiResult, ErrorBody, ErrorCode, Reason};
 use holdfast_cluster::{Cluster, RoomFacts, api::errors, peer::Room, runner::Retry};
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, Fullness, InitialSetting, MEMBERS_MAX, PartRef, Rejected,
@@ -122,7 +122,7 @@ pub async fn require_for_clone(
     cluster: &Cluster,
     (source, takes_snapshot): (&Volume, bool),
     need: Need<'_>,
-) -> Result<Fit, ErrorBody> {
+) -> ApiResult<Fit> {
     if !is_worth_checking(&cluster.catalogue(), source, need) {
         return Ok(Fit::default());
     }
