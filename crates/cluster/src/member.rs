@@ -215,7 +215,7 @@ impl Cluster {
     }
 
     /// Proposes the commands in order, until one fails.
-    async fn propose_all(&self, commands: Vec<Command>) -> Result<(), ProposeError> {
+    pub async fn propose_all(&self, commands: Vec<Command>) -> Result<(), ProposeError> {
         for command in commands {
             self.propose(command).await?;
         }

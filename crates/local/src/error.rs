@@ -2,6 +2,7 @@
 //! cause and the remedy.
 
 use crate::config::FORMAT_VERSION;
+use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{MetaError, Rejected};
 use holdfast_replica::DiskStoreError;
 use holdfast_types::{DriveId, NodeId};
@@ -150,9 +151,8 @@ fn remedy(error: &DiskStoreError) -> &'static str {
     }
 }
 
-impl NodeError {
-    /// A shard's thread has ended.
-    pub fn shard_gone() -> Self {
+impl From<ShardGone> for NodeError {
+    fn from(_: ShardGone) -> Self {
         let source = io::Error::other("its thread ended");
         Self::System { what: "a shard stopped unexpectedly", source }
     }

@@ -20,9 +20,7 @@ pub async fn set(cluster: &Cluster, set: SetDefaults) -> ApiResult<VolumeDefault
     if set.replicas.is_some() {
         errors::require_level(cluster, FeatureLevel::V9).await?;
     }
-    for command in commands {
-        errors::propose(cluster, command).await?;
-    }
+    cluster.propose_all(commands).await.map_err(|error| errors::refused(cluster, error))?;
     let shown = show(cluster);
     Ok(VolumeDefaults {
         replicas: set.replicas.map_or(shown.replicas, unless_zero),

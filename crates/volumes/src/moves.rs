@@ -104,18 +104,8 @@ pub async fn relay(
     if wanted.relays {
         check_new_user(cluster, &volume, node).await?;
     }
-    set_relay(cluster, &volume, expect, node, wanted.relays).await?;
+    let command = Command::Relay { volume: volume.id, node, relays: wanted.relays };
+    preconditions::propose(cluster, &volume, expect, command).await?;
     let had_none = !wanted.relays && volume.serving_nodes().all(|at| at != node);
     Ok(had_none.then(|| format!("node {} was not relaying volume {name}", wanted.node)))
-}
-
-pub(crate) async fn set_relay(
-    cluster: &Cluster,
-    volume: &Volume,
-    expect: &Expect,
-    node: NodeId,
-    relays: bool,
-) -> ApiResult<()> {
-    let command = Command::Relay { volume: volume.id, node, relays };
-    preconditions::propose(cluster, volume, expect, command).await.map(drop)
 }

@@ -12,7 +12,7 @@ mod tests;
 use futures_util::FutureExt as _;
 use gate::Candidate;
 use holdfast_cluster::{Cluster, PROPOSE_MAX};
-use holdfast_engine::runtime::{ShardGone, ShardStatus};
+use holdfast_engine::runtime::ShardStatus;
 use holdfast_local::{NodeError, PlacementConfig, disks::DiskInventory};
 use holdfast_meta::{Catalogue, Command, ProposeError, RetainReason};
 use holdfast_reconcile::ReplicaFault;
@@ -148,7 +148,13 @@ impl Reconciler {
         if self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
             return Ok(false);
         }
-        self.floor_leases(&status.unfloored).await.map_err(|_| NodeError::shard_gone())?;
+        for &stripe in &status.unfloored {
+            match self.cluster.catalogue().stripe(stripe) {
+                Some(now) => self.cluster.shard.floor_leases(stripe, now.volume.epoch).await?,
+                // The volume was deleted, so no engine reads from it.
+                None => self.cluster.shard.forget_leases(stripe).await?,
+            }
+        }
         unfloored.into_iter().for_each(|replica| self.floor_replica(replica));
         Ok(true)
     }
@@ -160,17 +166,6 @@ impl Reconciler {
         let due =
             all.filter(|(_, held)| !held.floored && !self.healing.contains_key(&held.replica));
         due.map(|(disk, held)| Candidate::of(disk, held)).collect()
-    }
-
-    async fn floor_leases(&self, stripes: &[StripeId]) -> Result<(), ShardGone> {
-        for &stripe in stripes {
-            match self.cluster.catalogue().stripe(stripe) {
-                Some(now) => self.cluster.shard.floor_leases(stripe, now.volume.epoch).await?,
-                // The volume was deleted, so no engine reads from it.
-                None => self.cluster.shard.forget_leases(stripe).await?,
-            }
-        }
-        Ok(())
     }
 
     fn floor_replica(&mut self, candidate: Candidate) {

@@ -24,7 +24,7 @@ use holdfast_cluster::{
     api::{errors, preconditions},
     runner::Retry,
 };
-use holdfast_meta::{Command, FeatureLevel, ProposeError, Rejected, ReplicaMember};
+use holdfast_meta::{FeatureLevel, ProposeError, Rejected, ReplicaMember};
 use holdfast_types::{HistoryId, StripeId, VolumeId, advice};
 use refusal::Refusal;
 use std::{
@@ -114,7 +114,7 @@ async fn recover_volume(
     }
 
     let plan = plan::sources(&facts, &request).map_err(refused)?;
-    propose_all(cluster, plan.marks).await.map_err(|error| errors::refused(cluster, error))?;
+    cluster.propose_all(plan.marks).await.map_err(|error| errors::refused(cluster, error))?;
     if !id.is_striped() {
         return recover_stripe(cluster, id.first_stripe(), &request.from, &expect, Some(facts))
             .await;
@@ -156,7 +156,7 @@ async fn current_facts(
 }
 
 async fn stop_engine(cluster: &Cluster, id: VolumeId, stop: plan::Stop) -> ApiResult<()> {
-    propose_all(cluster, stop.commands).await.map_err(|error| errors::refused(cluster, error))?;
+    cluster.propose_all(stop.commands).await.map_err(|error| errors::refused(cluster, error))?;
     let has_stopped = || async move {
         let report = cluster.volume_report(stop.node, id).await.ok()?;
         plan::has_stopped(&report, id).then_some(())
@@ -187,7 +187,7 @@ async fn recover_stripe(
         let commands =
             plan::new_history(&facts, survey, source, blocks, history).map_err(refused)?;
         attempts_left -= 1;
-        match propose_all(cluster, commands).await {
+        match cluster.propose_all(commands).await {
             Ok(()) => {
                 let summary = report::summary(source, &survey.copies);
                 let is_applied =
@@ -222,11 +222,4 @@ async fn finish(
     let applied = Retry::every(POLL_INTERVAL).within(APPLY_MAX).until(has_history).await;
     snapshots::check_after_recovery(cluster, stripe, &source).await;
     applied.is_some()
-}
-
-async fn propose_all(cluster: &Cluster, commands: Vec<Command>) -> Result<(), ProposeError> {
-    for command in commands {
-        cluster.propose(command).await?;
-    }
-    Ok(())
 }

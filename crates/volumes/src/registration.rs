@@ -66,7 +66,7 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
     {
         return Ok(false);
     }
-    let (catalogue, status) = observe_disks(cluster).await.map_err(|_| NodeError::shard_gone())?;
+    let (catalogue, status) = observe_disks(cluster).await?;
     let mut all = true;
     for drive in whole_drives(&catalogue, disks, status) {
         all &= register_drive(cluster, &catalogue, disks, &drive).await;
@@ -287,10 +287,9 @@ pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig)
     {
         return tracing::debug!(%error, "cannot register the node's role yet");
     }
-    for command in tag_changes(&catalogue, cluster.me.id, placement) {
-        if let Err(error) = cluster.propose(command).await {
-            return tracing::debug!(%error, "cannot register tags yet");
-        }
+    let changes = tag_changes(&catalogue, cluster.me.id, placement);
+    if let Err(error) = cluster.propose_all(changes).await {
+        tracing::debug!(%error, "cannot register tags yet");
     }
 }
 

@@ -195,7 +195,7 @@ impl Controller for Scrubber {
             self.running = self.begin().await;
         }
         let Some(mut run) = self.running.take() else { return Next::Idle };
-        match step(&self.cluster, &self.scrubs, run.id, &mut run.scrub).await {
+        match step(self, &mut run).await {
             Ok(Some(pause)) => {
                 self.running = Some(run);
                 return Next::After(pause);
@@ -306,12 +306,8 @@ enum Interruption {
 }
 
 /// Performs a scrub's next step. Returns the pause before the one that follows, if one does.
-async fn step(
-    cluster: &Cluster,
-    scrubs: &ScrubSchedule,
-    id: StripeId,
-    scrub: &mut Scrub,
-) -> Result<Option<Duration>, Interruption> {
+async fn step(scrubber: &Scrubber, run: &mut Run) -> Result<Option<Duration>, Interruption> {
+    let (Scrubber { cluster, scrubs, .. }, id, scrub) = (scrubber, run.id, &mut run.scrub);
     scrubs.set(id, |known| known.percent = Some(scrub.percent()));
     // A scrub can take hours, during which replicas and engines may move.
     let catalogue = cluster.catalogue();

@@ -43,13 +43,11 @@ impl NodeApi for ApiService {
     }
 
     async fn set_scheduling_state(&self, node: String, set: SetDuty) -> ApiResult<NodeStatus> {
-        let id = nodes::set_scheduling_state(&self.cluster, &node, set.duty).await?;
-        self.node(id).await
+        self.node(nodes::set_scheduling_state(&self.cluster, &node, set.duty).await?).await
     }
 
     async fn tag_node(&self, node: String, change: ChangeTags) -> ApiResult<NodeStatus> {
-        let id = placement_rules::tag_node(&self.cluster, &node, &change).await?;
-        self.node(id).await
+        self.node(placement_rules::tag_node(&self.cluster, &node, &change).await?).await
     }
 
     async fn preview_drain(&self, node: String) -> ApiResult<MovePlan> {
@@ -73,13 +71,11 @@ impl NodeApi for ApiService {
 #[deny(clippy::missing_trait_methods)]
 impl DiskApi for ApiService {
     async fn tag_disk(&self, disk: String, change: ChangeTags) -> ApiResult<DiskStatus> {
-        let id = placement_rules::tag_disk(&self.cluster, &disk, &change).await?;
-        self.disk(id).await
+        self.disk(placement_rules::tag_disk(&self.cluster, &disk, &change).await?).await
     }
 
     async fn set_disk_limits(&self, disk: String, set: SetDiskLimits) -> ApiResult<DiskStatus> {
-        let id = placement_rules::set_limits(&self.cluster, &disk, set).await?;
-        self.disk(id).await
+        self.disk(placement_rules::set_limits(&self.cluster, &disk, set).await?).await
     }
 
     async fn preview_disk_drain(&self, disk: String) -> ApiResult<MovePlan> {
@@ -87,8 +83,7 @@ impl DiskApi for ApiService {
     }
 
     async fn drain_disk(&self, disk: String) -> ApiResult<DiskStatus> {
-        let id = placement_rules::drain_disk(&self.cluster, &disk, true).await?;
-        self.disk(id).await
+        self.disk(placement_rules::drain_disk(&self.cluster, &disk, true).await?).await
     }
 
     async fn disks(&self) -> ApiResult<Vec<DiskStatus>> {
@@ -108,7 +103,6 @@ impl DiskApi for ApiService {
     }
 
     async fn cancel_disk_drain(&self, disk: String) -> ApiResult<DiskStatus> {
-        let id = placement_rules::drain_disk(&self.cluster, &disk, false).await?;
-        self.disk(id).await
+        self.disk(placement_rules::drain_disk(&self.cluster, &disk, false).await?).await
     }
 }

@@ -114,11 +114,8 @@ fn refusal_event(
     let ends_reports = watched.is_some() && matches!(request, Request::Report { .. });
     let node = catalogue.restricted_node(key);
     let who = node.map_or_else(|| "anybody".to_owned(), |it| format!("node {}", it.name));
-    (!ends_reports).then(|| AuditEvent {
-        who,
-        from: from.to_string(),
-        what: format!("{request:?}"),
-    })
+    let from = from.to_string();
+    (!ends_reports).then(|| AuditEvent { who, from, what: format!("{request:?}") })
 }
 
 /// What must stay true in the catalogue for the connection of this request to stay open.

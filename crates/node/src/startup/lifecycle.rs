@@ -135,8 +135,7 @@ impl RunningNode {
         cluster.start.enter(Stage::Formatting);
         new_drives::open_all(context, std::mem::take(&mut self.new_drives)).await?;
         cluster.start.enter(Stage::Registering);
-        let monitoring = self.acceptor.monitor_clients().await;
-        monitoring.map_err(|_| NodeError::shard_gone())?;
+        self.acceptor.monitor_clients().await?;
         let registered = self.registered.clone();
         controllers::spawn(&mut self.reconciling, context, config, &self.data, registered);
         let meta = cluster.meta.clone();
@@ -155,7 +154,7 @@ impl RunningNode {
             volume = finish => volume?,
             failed = self.reconciling.first_failure() => return Err(failed),
         };
-        let shard = cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
+        let shard = cluster.shard.status().await?;
         let me = &cluster.me;
         tracing::info!(node = %me.id, name = %me.name, "node is up");
         Ok(Ready {
@@ -193,7 +192,7 @@ impl RunningNode {
             unreachable!("the node is now part of a cluster")
         };
         self.identity.set_cluster(id);
-        cluster.shard.set_cluster(id).await.map_err(|_| NodeError::shard_gone())
+        Ok(cluster.shard.set_cluster(id).await?)
     }
 
     /// Resolves when a task fails fatally.

@@ -23,7 +23,7 @@ pub(super) async fn open_all(
     }
     for drive in drives {
         let (config, is_required) = (drive.config.clone(), drive.is_required);
-        match open(context, drive, meta.feature_level()).await {
+        match open(context, drive).await {
             Ok(()) => {}
             Err(error) if is_required => return Err(error),
             Err(error) => {
@@ -35,11 +35,8 @@ pub(super) async fn open_all(
     Ok(())
 }
 
-async fn open(
-    context: &NodeContext,
-    candidate: CandidateDisk,
-    level: FeatureLevel,
-) -> Result<(), NodeError> {
+async fn open(context: &NodeContext, candidate: CandidateDisk) -> Result<(), NodeError> {
+    let level = context.cluster.meta.feature_level();
     let (path, store) = (candidate.config.path.clone(), context.store.clone());
     let failed = |source| NodeError::DiskOpen { path: path.clone(), source };
     let divided = spawn_blocking(move || {

@@ -3,7 +3,7 @@
 use crate::context::NodeContext;
 use holdfast_api::types::{AttachVolume, CreateVolume, ErrorBody, ErrorCode, Expect};
 use holdfast_cluster::{Cluster, ReadyVolume, uri};
-use holdfast_engine::runtime::DiskStatus;
+use holdfast_engine::runtime::{DiskStatus, ShardGone};
 use holdfast_local::{NodeError, VolumeConfig, disk_format};
 use holdfast_meta::{Catalogue, MetaError};
 use holdfast_serving::{nvme_paths, portals};
@@ -72,7 +72,7 @@ pub(crate) async fn start(
 
 /// Builds the error for a disk whose volumes are unknown to this data directory.
 pub(crate) async fn foreign_disk(cluster: &Cluster) -> NodeError {
-    let Ok(status) = cluster.shard.status().await else { return NodeError::shard_gone() };
+    let Ok(status) = cluster.shard.status().await else { return ShardGone.into() };
     let used = status.disks.into_iter().find(|disk| !disk.replicas.is_empty());
     used.map_or_else(|| MetaError::Forgotten.into(), others_disk)
 }
@@ -86,7 +86,7 @@ fn others_disk(disk: DiskStatus) -> NodeError {
 /// Fails if a disk was rejected. In a quick start, that means that the user has combined the wrong
 /// disk and data directory.
 async fn refuse_foreign_disk(context: &NodeContext) -> Result<(), NodeError> {
-    let status = context.cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
+    let status = context.cluster.shard.status().await?;
     let is_rejected = |it: &DiskStatus| context.disks.unregistered(it.disk.drive()).is_some();
     status.disks.into_iter().find(is_rejected).map_or(Ok(()), |disk| Err(others_disk(disk)))
 }

@@ -110,7 +110,7 @@ impl AttachmentSupervisor {
         let cluster = &self.handles.cluster;
         let peers = self.lease_peers.list(catalogue, cluster.me.id, cluster.meta.is_compute());
         if self.peers.as_ref() != Some(&peers) {
-            cluster.shard.set_peers(peers.clone()).await.map_err(|_| NodeError::shard_gone())?;
+            cluster.shard.set_peers(peers.clone()).await?;
             self.peers = Some(peers);
         }
         Ok(())

@@ -6,7 +6,7 @@ use super::{
     refusal::Refusal,
     served,
 };
-use crate::moves::{move_engine, set_relay};
+use crate::moves::move_engine;
 use holdfast_api::types::{ApiResult, Expect, MoveVolume};
 use holdfast_cluster::{
     Cluster, PROPOSE_MAX,
@@ -15,7 +15,7 @@ use holdfast_cluster::{
     peer::PeerQuery,
     runner::Retry,
 };
-use holdfast_meta::Volume;
+use holdfast_meta::{Command, Volume};
 use holdfast_types::{NodeId, advice};
 use std::{ops::ControlFlow, time::Duration};
 
@@ -88,5 +88,6 @@ pub(crate) async fn end(cluster: &Cluster, volume: &Volume, node: NodeId) -> Api
         let home = MoveVolume { node: holder.to_string() };
         move_engine(cluster, volume.name.as_str(), &Expect::default(), home).await?;
     }
-    set_relay(cluster, volume, &Expect::default(), node, false).await
+    let command = Command::Relay { volume: volume.id, node, relays: false };
+    preconditions::propose(cluster, volume, &Expect::default(), command).await.map(drop)
 }

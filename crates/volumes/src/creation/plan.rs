@@ -63,12 +63,6 @@ pub(super) enum Unplanned {
     Refused(Refusal),
 }
 
-impl From<Rejected> for Unplanned {
-    fn from(rejected: Rejected) -> Self {
-        Self::Refused(rejected.into())
-    }
-}
-
 /// The log entry that creates the volume with `settings`, at the newest feature level.
 pub(super) fn plan(
     request: &Request,
@@ -104,7 +98,8 @@ pub(super) fn plan(
         ..volume.into()
     };
     let new = new.with_settings(&settings);
-    facts.catalogue.clone().apply(&Command::CreateVolume(Box::new(new.clone())))?;
+    let create = Command::CreateVolume(Box::new(new.clone()));
+    facts.catalogue.clone().apply(&create).map_err(|it| Unplanned::Refused(it.into()))?;
     Ok(new)
 }
 

@@ -52,7 +52,7 @@ impl Passes {
         if register(cluster, &reconciler.disks).await? {
             reconciler.registered.send_if_modified(|it| !std::mem::replace(it, true));
         }
-        let status = reconciler.status_of(&[]).await?;
+        let status = cluster.shard.status_of(Vec::new()).await?;
         if let Err(error) = cluster.check_opened_disks(&status).await {
             tracing::debug!(%error, "cannot check a disk for a rollback yet");
         }
@@ -72,8 +72,7 @@ impl Passes {
                 cluster.close_departed();
                 reconciler.forget_unlisted(&catalogue);
                 let all = reconciler.local_stripes(&catalogue).await?;
-                let released = reconciler.release_origins(&catalogue).await;
-                released.map_err(|_| NodeError::shard_gone())?;
+                reconciler.release_origins(&catalogue).await?;
                 tracker.resynced(all.len(), now);
                 cluster.work.add(Work::Resync, all.len());
                 all
@@ -121,7 +120,7 @@ impl Reconciler {
             // A task counts as finished only if the status shows its result.
             while self.tasks.try_join_next().is_some() {}
             self.healing.retain(|_, task| !task.is_finished());
-            let status = self.status_of(batch).await?;
+            let status = self.cluster.shard.status_of(batch.to_vec()).await?;
             if !self.reconcile_replicas(catalogue, batch, &status).await? {
                 unfinished.extend(rest);
                 return Ok(());
@@ -142,13 +141,9 @@ impl Reconciler {
 
     /// The stripes that the catalogue places on this node, and those of which a disk holds a replica.
     async fn local_stripes(&self, catalogue: &Catalogue) -> Result<BTreeSet<StripeId>, NodeError> {
-        let status = self.cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
+        let status = self.cluster.shard.status().await?;
         let held = status.disks.iter().flat_map(|disk| &disk.replicas).map(|held| held.stripe);
         Ok(catalogue.stripes_on(self.cluster.me.id).map(|stripe| stripe.id).chain(held).collect())
-    }
-
-    async fn status_of(&self, stripes: &[StripeId]) -> Result<ShardStatus, NodeError> {
-        self.cluster.shard.status_of(stripes.to_vec()).await.map_err(|_| NodeError::shard_gone())
     }
 }
 

@@ -62,7 +62,7 @@ pub async fn adopt(cluster: &Cluster, which: &str) -> ApiResult<String> {
     let orphans = collect(cluster).await;
     let plan = plan::adoption(&cluster.catalogue(), orphans, which, (cluster.last_gap(), now_ms()));
     let (id, commands) = plan.map_err(|it| it.into_error(cluster))?;
-    super::propose_all(cluster, commands).await.map_err(|error| errors::refused(cluster, error))?;
+    cluster.propose_all(commands).await.map_err(|error| errors::refused(cluster, error))?;
     errors::catch_up(cluster).await?;
     let deleted = || Refusal::Deleted(which.to_owned()).into_error(cluster);
     let volume = cluster.volume(id).ok_or_else(deleted)?;

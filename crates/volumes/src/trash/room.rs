@@ -201,12 +201,7 @@ impl Wanted<'_> {
             catalogue.apply(&Command::NoteFullness { disk, fullness: Fullness::Normal }).ok()?;
         }
         let working = facts.observed.spaces.into_keys().collect();
-        (!disks.is_empty()).then_some(Opening {
-            disks,
-            replicas,
-            catalogue,
-            working,
-            takes_any_disk,
-        })
+        let opening = Opening { disks, replicas, catalogue, working, takes_any_disk };
+        (!opening.disks.is_empty()).then_some(opening)
     }
 }

@@ -14,7 +14,7 @@ use holdfast_cluster::{
     runner,
     security::{self, Security, exposure::Exposure},
 };
-use holdfast_engine::runtime::{SetProposal, ShardHandle, ShardStatus};
+use holdfast_engine::runtime::{SetProposal, ShardStatus};
 use holdfast_health::{HealthContext, diagnostics::Diagnostics};
 use holdfast_io::net::Listener;
 use holdfast_local::{
@@ -25,7 +25,7 @@ use holdfast_local::{
     known_disks::{self, KnownDisks},
     listen::host_name,
 };
-use holdfast_meta::{BootstrapMode, MetaConfig, MetaGroup, NodeSpec, ReplicaLabel};
+use holdfast_meta::{BootstrapMode, MetaConfig, NodeSpec, ReplicaLabel};
 use holdfast_protect::backups::Backups;
 use holdfast_serving::{
     acceptor::{Acceptor, ClientProtocol},
@@ -35,7 +35,6 @@ use holdfast_serving::{
     nvme_controllers::AdmittedHosts,
     portals::Portals,
 };
-use holdfast_types::NodeId;
 use holdfast_volumes::{
     reserved_space,
     scrub::{self, ScrubSchedule},
@@ -81,10 +80,9 @@ impl RunningNode {
         let gate = security::open_gate(&config.security, &data, &me)?;
         let identity = NodeIdentity::new(data.node(), gate.clone());
         let shard_gate = gate.clone();
-        let gated = shard.each(move |shard| async move { shard.set_gate(shard_gate) }).await;
-        gated.map_err(|_| NodeError::shard_gone())?;
+        shard.each(move |shard| async move { shard.set_gate(shard_gate) }).await?;
         let links = PeerPool::new(identity.clone());
-        let status = shard.status().await.map_err(|_| NodeError::shard_gone())?;
+        let status = shard.status().await?;
         let meta = meta_config(config, &data, &me, &status)?;
         let events = EventLog::load(data.join(events::FILE)).map_err(cannot)?;
         let (transport, socket) = (Arc::new(links.clone()), &listeners.api[0]);
@@ -93,14 +91,18 @@ impl RunningNode {
 
         let found = status.disks.iter().map(|disk| (disk.label.clone().into(), disk.disk.drive()));
         known_disks.record(found).map_err(cannot)?;
-        suspend_leases(&shard, &status, &meta, me.id).await?;
+        // Leases are suspended before any peer can connect, because the promises of replicas on a
+        // missing disk are unknown.
+        let held = status.disks.iter().flat_map(|it| &it.replicas).map(|it| it.replica).collect();
+        let away = disks::volumes_with_missing_replicas(&meta.catalogue().borrow(), me.id, &held);
+        shard.suspend_leases(away).await?;
         if let Some(cluster) = meta.cluster() {
             identity.set_cluster(cluster);
         }
         quick_start::check(&meta.catalogue().borrow(), config.volume.as_ref())?;
 
         let cluster = Cluster::new(me, meta, shard, links.clone(), events, config);
-        cluster.check_disks_at_start(&status).await.map_err(|_| NodeError::shard_gone())?;
+        cluster.check_disks_at_start(&status).await?;
         let Listeners { nbd, api, peer, iscsi, nvme } = listeners;
         let exposure =
             Exposure::of([&nbd, &api, peer.as_slice(), iscsi.as_slice(), nvme.as_slice()], config);
@@ -236,19 +238,6 @@ fn meta_config(
     })
 }
 
-/// Leases are suspended before any peer can connect, because the promises of replicas on a missing
-/// disk are unknown.
-async fn suspend_leases(
-    shard: &ShardHandle,
-    status: &ShardStatus,
-    meta: &MetaGroup,
-    me: NodeId,
-) -> Result<(), NodeError> {
-    let held = status.disks.iter().flat_map(|disk| &disk.replicas).map(|it| it.replica).collect();
-    let away = disks::volumes_with_missing_replicas(&meta.catalogue().borrow(), me, &held);
-    shard.suspend_leases(away).await.map_err(|_| NodeError::shard_gone())
-}
-
 fn acceptor(
     context: &NodeContext,
     config: &Config,
@@ -283,8 +272,7 @@ async fn spawn_upkeep(
     tasks.spawn_until(stopped, shards::allow_layouts(cluster.meta.clone(), cluster.shard.clone()));
     tasks.spawn_until(stopped, runner::run(StartLog(cluster.clone())));
     // The disks learn their reservations before any peer can write to them.
-    let reserved = reserved_space::restore(cluster).await;
-    tasks.spawn_until(stopped, runner::run(reserved.map_err(|_| NodeError::shard_gone())?));
+    tasks.spawn_until(stopped, runner::run(reserved_space::restore(cluster).await?));
     tasks.spawn_until(stopped, runner::run(cluster.events.clone()));
     tasks.spawn(set_proposals::forward(cluster.clone(), proposed));
     Ok(tasks)
