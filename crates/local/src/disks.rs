@@ -83,7 +83,7 @@ pub fn format_if_needed(
         {
             Err(damaged(source.to_string()))
         }
-        Err(source) => Err(NodeError::Disk { path: path.clone(), source }),
+        Err(source) => Err(NodeError::Disk { path: path.clone(), source: source.into() }),
     }
 }
 
@@ -202,7 +202,7 @@ pub fn open(
         spare: SpareSpace::default(),
         slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
     };
-    let unusable = |source| NodeError::Disk { path: path.clone(), source };
+    let unusable = |source| NodeError::Disk { path: path.clone(), source: Box::new(source) };
     let recovered = deadline::unless_hung(&mut *disk, deadline::SILENCE_MAX, |disk| {
         drive.parts.recover(disk, pool, options())
     });
@@ -279,13 +279,15 @@ pub fn volumes_with_missing_replicas(
 /// Adds the remedy to the error that refuses a new disk, if only a part of it is damaged. This call
 /// blocks.
 pub fn with_salvage_advice(error: NodeError) -> NodeError {
-    match error {
-        NodeError::Disk { path, source: DiskStoreError::Damaged(cause) }
-            if disk_ids_at(&path).is_ok_and(|ids| ids.iter().any(|id| id.drive().is_divided())) =>
+    match &error {
+        NodeError::Disk { path, source }
+            if let DiskStoreError::Damaged(cause) = &**source
+                && disk_ids_at(path)
+                    .is_ok_and(|ids| ids.iter().any(|id| id.drive().is_divided())) =>
         {
-            NodeError::DamagedPart { path, cause }
+            NodeError::DamagedPart { path: path.clone(), cause: cause.clone() }
         }
-        other => other,
+        _ => error,
     }
 }
 

@@ -126,7 +126,7 @@ pub enum NodeError {
     LogDisk { path: PathBuf, source: io::Error },
     /// The disk's store cannot be used.
     #[error("cannot use the disk {}: {source}{}", path.display(), remedy(source))]
-    Disk { path: PathBuf, source: DiskStoreError },
+    Disk { path: PathBuf, source: Box<DiskStoreError> },
     /// The quick start volume exists with a different size or block size.
     #[error(
         "volume {name} exists with {held}; leave --size and --block-size out, or choose another --volume"

@@ -78,7 +78,7 @@ impl DiskPaces {
             let operations = work.operations + read / OPERATION_BYTES;
             let meter = meters.entry(disk.disk).or_default();
             meter.is_rebuilding = is_rebuilding;
-            meter.add(Interval { length_us, operations, took_us: work.took_us, cpu_wait_us });
+            meter.add(Period { length_us, operations, took_us: work.took_us, cpu_wait_us });
             meter.add_reads(length_us, work.took_us, read);
         }
     }
@@ -90,7 +90,7 @@ impl DiskPaces {
 
 /// A disk's work between two readings.
 #[derive(Clone, Copy)]
-struct Interval {
+struct Period {
     length_us: u64,
     operations: u64,
     took_us: u64,
@@ -131,7 +131,7 @@ struct PaceMeter {
 }
 
 impl PaceMeter {
-    fn add(&mut self, Interval { length_us, operations, took_us, cpu_wait_us }: Interval) {
+    fn add(&mut self, Period { length_us, operations, took_us, cpu_wait_us }: Period) {
         self.now_us += length_us;
         let unqueued_us = took_us.min(PARALLEL_MAX * length_us);
         self.took_us += unqueued_us.saturating_sub(cpu_wait_us * unqueued_us.div_ceil(length_us));
@@ -187,7 +187,7 @@ mod tests {
         let mut meter = PaceMeter::default();
         for &(operations, took_ms, wait_ms) in seconds {
             let (took_us, cpu_wait_us) = (took_ms * 1000, wait_ms * 1000);
-            meter.add(Interval { length_us: 1_000_000, operations, took_us, cpu_wait_us });
+            meter.add(Period { length_us: 1_000_000, operations, took_us, cpu_wait_us });
         }
         meter.pace()
     }
@@ -233,12 +233,7 @@ mod tests {
             let (mut meter, length_us) = (PaceMeter::default(), 1_000_000);
             for second in 0..20 {
                 meter.is_rebuilding = second >= seconds_before;
-                meter.add(Interval {
-                    length_us,
-                    operations: 10,
-                    took_us: length_us,
-                    cpu_wait_us: 0,
-                });
+                meter.add(Period { length_us, operations: 10, took_us: length_us, cpu_wait_us: 0 });
             }
             assert_eq!(meter.pace().stays_slow, is_slow);
         }
@@ -250,7 +245,7 @@ mod tests {
             let mut meter = PaceMeter { is_rebuilding: true, ..PaceMeter::default() };
             let length_us = 1_000_000;
             for _ in 0..6 {
-                meter.add(Interval { length_us, operations, took_us: length_us, cpu_wait_us: 0 });
+                meter.add(Period { length_us, operations, took_us: length_us, cpu_wait_us: 0 });
             }
             assert_eq!(meter.pace().stays_slow, is_slow);
         }

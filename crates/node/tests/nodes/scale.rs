@@ -116,7 +116,7 @@ impl Subscriber for Queries {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         metadata.is_event()
             && metadata.fields().iter().map(|it| it.name()).eq(["message", "from", "to"])
-            && metadata.target().ends_with("cluster::queries")
+            && metadata.target().ends_with("member::queries")
     }
 
     fn event(&self, event: &Event<'_>) {

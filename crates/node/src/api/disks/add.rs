@@ -211,8 +211,8 @@ fn cannot_record(config: DiskConfig, source: std::io::Error) -> NodeError {
 fn failed(context: &NodeContext, error: &NodeError) -> ErrorBody {
     let remedy = match error {
         // These errors already include their remedy.
-        NodeError::Disk { source: DiskStoreError::Occupied { .. }, .. }
-        | NodeError::DamagedPart { .. }
+        NodeError::Disk { source, .. } if matches!(**source, DiskStoreError::Occupied { .. }) => "",
+        NodeError::DamagedPart { .. }
         | NodeError::DuplicateDisk { .. }
         | NodeError::NotMounted { .. } => "",
         NodeError::ControlCharacter { .. } => {
