@@ -15,7 +15,9 @@ pub use crate::settings::plan::check_placement;
 pub use create::{complete, create_from, rehearse};
 pub use ready::wait_ready;
 pub use refusal::{Difference, Refusal};
-pub use request::{Request, check_size, check_stripes, compare, required_level, take_lacking};
+pub use request::{
+    Request, check_completion, check_size, check_stripes, compare, required_level, take_lacking,
+};
 
 use holdfast_api::types::{ApiResult, CreateVolume};
 use holdfast_cluster::{Cluster, api::errors, security::Security};

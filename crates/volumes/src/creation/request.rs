@@ -149,7 +149,7 @@ pub fn take_lacking(differing: &mut SettingsPatch, has: &VolumeSettings) -> Sett
 
 /// Refuses to give an existing volume a lock or labels from feature level 9 on. A creation is one entry
 /// there, so a volume that lacks them was created by a different request.
-pub(super) fn check_completion(
+pub fn check_completion(
     held: &Volume,
     lacking: &SettingsPatch,
     level: FeatureLevel,

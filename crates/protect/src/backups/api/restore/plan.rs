@@ -139,11 +139,11 @@ pub(crate) fn plan(request: &RestoreVolume, facts: &Facts<'_>) -> Result<Step, R
     if request.stripes.is_some_and(|count| count != held.id.stripe_count()) {
         Err(Refusal::OtherStripes(held.name.clone()))
     } else if request.standby && follows {
-        Ok(Step::Follows { lacking: lacking(request, held)? })
+        Ok(Step::Follows { lacking: lacking(request, facts, held)? })
     } else if is_repeated(request, facts, held) {
         // Either a crash has interrupted the first request, or the user has made the volume thin.
         let is_thinned = settings(request, facts)?.reserve && !held.settings.reserve;
-        Ok(Step::Repeated { lacking: lacking(request, held)?, is_thinned })
+        Ok(Step::Repeated { lacking: lacking(request, facts, held)?, is_thinned })
     } else if request.overwrite {
         demote(request, facts, held)
     } else {
@@ -152,9 +152,17 @@ pub(crate) fn plan(request: &RestoreVolume, facts: &Facts<'_>) -> Result<Step, R
 }
 
 /// The settings of a repeated request that the first one may not have set.
-fn lacking(request: &RestoreVolume, held: &Volume) -> Result<SettingsPatch, BadSetting> {
+fn lacking(
+    request: &RestoreVolume,
+    facts: &Facts<'_>,
+    held: &Volume,
+) -> Result<SettingsPatch, Refusal> {
     let asked = resolve(&request.settings, &held.settings)?;
-    Ok(creation::take_lacking(&mut SettingsPatch::between(&held.settings, &asked), &held.settings))
+    let mut differing = SettingsPatch::between(&held.settings, &asked);
+    let exists = |_| Refusal::Exists { name: held.name.clone(), could_overwrite: false };
+    creation::check_completion(held, &differing, facts.catalogue.feature_level())
+        .map_err(exists)?;
+    Ok(creation::take_lacking(&mut differing, &held.settings))
 }
 
 /// What the volume records as its source.
