@@ -29,10 +29,11 @@ pub async fn show(cluster: &Cluster, asked: CapacityQuery) -> Result<Capacity, E
         facts.reservable = cluster.reservable_now().await;
     }
     let nodes = facts.catalogue.replica_node_count();
-    let least = asked.min_replicas.or(asked.replicas).unwrap_or(1);
-    let fewest = match asked.min_replicas {
-        Some(_) => default_replicas::degraded(replicas, least, nodes, |_| false),
-        None => least,
+    let fewest = match (asked.min_replicas, asked.replicas) {
+        (Some(least), Some(count)) if least > count => return Ok(Capacity::default()),
+        (Some(least), _) => default_replicas::degraded(replicas, least, nodes, |_| false),
+        (None, Some(count)) => count,
+        (None, None) => default_replicas::available(&facts.catalogue).min(replicas),
     };
     let request = PlacementRequest { replicas, size_bytes: 0, rules: &rules };
     let found = facts.room().capacity((request, fewest), stripes, reserve);
