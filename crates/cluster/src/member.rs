@@ -72,9 +72,9 @@ pub const QUORUM_SILENT_MS_MAX: u64 = 3000;
 /// What waits for the trash on each local disk, its volume, and when it was last asked for.
 pub type RoomRequests = BTreeMap<DiskId, (Room, VolumeName, Instant)>;
 
-/// The change that waits for each volume's replicas to move: its new size if it is a resize, and a
-/// sender whose drop tells the change's task that it has been replaced.
-pub type PendingGrowths = BTreeMap<VolumeId, (Option<u64>, tokio::sync::watch::Sender<()>)>;
+/// The resize that waits for each volume's replicas to move: its new size, and a
+/// sender whose drop tells the resize's task that it has been replaced.
+pub type PendingGrowths = BTreeMap<VolumeId, (u64, tokio::sync::watch::Sender<()>)>;
 
 /// This node's membership in its cluster. Cloned handles share the same state.
 #[derive(Clone)]

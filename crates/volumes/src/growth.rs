@@ -14,6 +14,7 @@ use holdfast_cluster::{
 };
 use holdfast_meta::{
     Catalogue, Command, MEMBERS_MAX, ProposeError, ReplicaMember, SettingsPatch, Volume,
+    VolumeName,
     placement::{Fit, Need},
 };
 use holdfast_types::{ReplicaId, VolumeId};
@@ -29,6 +30,7 @@ const REQUEST_MAX: Duration = Duration::from_secs(30);
 const MOVES_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The timeout for the engine to apply a resize.
 const RESIZE_MAX: Duration = Duration::from_secs(30);
+const REPEAT: &str = "nothing else has changed; repeat the request when they have moved";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A request that needs more room on the disks of a volume.
@@ -80,51 +82,43 @@ impl Growth {
     /// Makes the change. If some of the volume's disks lack the room and others have it, the replicas
     /// move first. Nothing moves unless all of them then fit.
     ///
-    /// The growth outlasts the request, because the planner may move the replicas of the smaller volume
-    /// back. A growth that another one has replaced lasts only as long as its request waits.
+    /// A resize outlasts its request, because the planner may move the replicas of the smaller volume
+    /// back. A change of settings does not, because it could undo a later request to another node.
     pub(crate) async fn run(self, cluster: &Cluster) -> ApiResult<()> {
         let refusal = match self.apply(cluster, &self.volume).await {
             Err(refusal) if refusal.reason == Reason::NoPlace => refusal,
             decided => return decided,
         };
-        let name = &self.volume.name;
-        let message = format!("replicas of volume {name} are moving to disks that have the room");
-        let turn = self.register(&mut cluster.growths.lock());
-        let (cluster, mut own_turn) = (cluster.clone(), turn.clone());
-        let (mut answer, answered) = oneshot::channel();
+        let (cluster, name) = (cluster.clone(), self.volume.name.clone());
+        let Change::Size(size_bytes) = self.change else {
+            // A task continues if the client disconnects, so that a failure releases its claims.
+            let task = tokio::spawn(async move {
+                self.move_and_apply(&cluster, refusal, REQUEST_MAX, std::future::pending()).await
+            });
+            return task.await.unwrap_or_else(|_| Err(moving(&name, REPEAT)));
+        };
+        let turn = register(&mut cluster.growths.lock(), self.volume.id, size_bytes);
+        let (mut own_turn, (mut answer, answered)) = (turn.clone(), oneshot::channel());
         tokio::spawn(async move {
             let dismissal = async {
                 let _ = own_turn.changed().await;
                 answer.closed().await;
             };
-            let result = self.move_and_apply(&cluster, refusal, dismissal).await;
-            let _ = answer.send(result);
+            let result = self.move_and_apply(&cluster, refusal, MOVES_MAX, dismissal).await;
+            // Nobody waits for the answer any more, and no other resize has replaced this one.
+            if let (Err(Err(error)), Ok(_)) = (answer.send(result), own_turn.has_changed()) {
+                let name = &self.volume.name;
+                cluster
+                    .events
+                    .record(format!("volume {name}: cannot be resized: {}", error.message));
+            }
         });
         if let Ok(Ok(result)) = timeout(REQUEST_MAX, answered).await {
             return result;
         }
-        let remedy = match turn.has_changed() {
-            Ok(_) => {
-                "the change takes effect when they have moved; repeat the request to confirm that"
-            }
-            Err(_) => "another request has precedence; repeat this one when they have moved",
-        };
-        Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InProgress))
-    }
-
-    /// Replaces the volume's pending growth, unless that leads to a larger size. The returned channel
-    /// is open for as long as this growth is the pending one.
-    fn register(&self, pending: &mut PendingGrowths) -> watch::Receiver<()> {
-        let size_bytes = match self.change {
-            Change::Size(size_bytes) => Some(size_bytes),
-            Change::Settings(_) => None,
-        };
-        let (sender, turn) = watch::channel(());
-        pending.retain(|_, (_, sender)| !sender.is_closed());
-        if pending.get(&self.volume.id).is_none_or(|(other, _)| *other <= size_bytes) {
-            pending.insert(self.volume.id, (size_bytes, sender));
-        }
-        turn
+        let confirm =
+            "the change takes effect when they have moved; repeat the request to confirm that";
+        Err(moving(&name, if turn.has_changed().is_ok() { confirm } else { REPEAT }))
     }
 
     /// The volume in `catalogue`, and what the change would make of it. This fails if the change would
@@ -167,9 +161,10 @@ impl Growth {
         &self,
         cluster: &Cluster,
         mut refusal: ErrorBody,
+        limit: Duration,
         dismissal: impl Future<Output = ()>,
     ) -> ApiResult<()> {
-        let (deadline, mut dismissal) = (Instant::now() + MOVES_MAX, pin!(dismissal));
+        let (deadline, mut dismissal) = (Instant::now() + limit, pin!(dismissal));
         // Each round moves one replica of each stripe, and a cancelled move may need another.
         let mut rounds = Retry::every(POLL_INTERVAL).at_most(2 * MEMBERS_MAX);
         while rounds.next().await {
@@ -193,9 +188,24 @@ impl Growth {
     }
 }
 
-/// Ends the pending reservation of a volume, whose user now wants it to stay thin.
-pub(crate) fn cancel_reservation(cluster: &Cluster, volume: VolumeId) {
-    cluster.growths.lock().retain(|id, (size_bytes, _)| *id != volume || size_bytes.is_some());
+fn moving(name: &VolumeName, remedy: &str) -> ErrorBody {
+    let message = format!("replicas of volume {name} are moving to disks that have the room");
+    ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InProgress)
+}
+
+/// Replaces a volume's pending resize, unless that leads to a larger size. The returned channel is open
+/// for as long as this resize is the pending one. Any other lasts only as long as its request waits.
+fn register(
+    pending: &mut PendingGrowths,
+    volume: VolumeId,
+    size_bytes: u64,
+) -> watch::Receiver<()> {
+    let (sender, turn) = watch::channel(());
+    pending.retain(|_, (_, sender)| !sender.is_closed());
+    if pending.get(&volume).is_none_or(|(other, _)| *other <= size_bytes) {
+        pending.insert(volume, (size_bytes, sender));
+    }
+    turn
 }
 
 /// Starts one round of moves, and waits for its end. Returns `false` if no move would help.
@@ -211,8 +221,7 @@ async fn move_replicas(cluster: &Cluster, after: &Volume, until: Instant) -> Api
     }
     let mut catalogues = cluster.meta.catalogue();
     let moved = catalogues.wait_for(|now| !now.volume(after.id).is_some_and(is_moving));
-    let _ = timeout_at(until, moved).await;
-    Ok(true)
+    timeout_at(until, moved).await.map(|_| true).map_err(|_| moving(&after.name, REPEAT))
 }
 
 /// Whether a volume could become `after`, perhaps after moves or with the trash's space.
@@ -277,21 +286,12 @@ mod tests {
 
     #[test]
     fn a_newer_growth_replaces_an_older_one_unless_that_is_larger() {
-        let change =
-            |size: Option<u64>| size.map_or(Change::Settings(patch(None, None)), Change::Size);
-        for (older, newer, is_replaced) in [
-            (Some(2), Some(2), true),
-            (Some(2), Some(3), true),
-            (Some(2), Some(1), false),
-            (Some(2), None, false),
-            (None, None, true),
-            (None, Some(1), true),
-        ] {
+        for (older, newer, is_replaced) in [(2, 2, true), (2, 3, true), (2, 1, false)] {
             let mut pending = PendingGrowths::new();
-            let turns = [older, newer].map(|it| growth(change(it)).register(&mut pending));
+            let turns = [older, newer].map(|it| register(&mut pending, VOLUME, it));
             let are_pending = turns.map(|it| it.has_changed().is_ok());
-            assert_eq!(are_pending, [!is_replaced, is_replaced], "{older:?}, then {newer:?}");
-            let later = growth(change(None)).register(&mut pending);
+            assert_eq!(are_pending, [!is_replaced, is_replaced], "{older}, then {newer}");
+            let later = register(&mut pending, VOLUME, 1);
             assert!(later.has_changed().is_ok(), "a growth that has ended replaces nothing");
         }
     }

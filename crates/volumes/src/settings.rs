@@ -30,9 +30,6 @@ pub async fn change(
     } else {
         apply(cluster, &plan.after, expect, entry).await?;
     }
-    if wanted.reserve == Some(false) {
-        growth::cancel_reservation(cluster, plan.after.id);
-    }
     Ok(plan)
 }
 

@@ -199,3 +199,33 @@ fn the_largest_reported_size_of_an_empty_disk_can_be_reserved() {
         rig.run(&format!("volume create db --size {largest} --reserve --stripes {stripes}"));
     }
 }
+
+#[test]
+fn a_reservation_that_has_waited_too_long_for_a_move_takes_effect_only_when_repeated() {
+    let rig = &CliCluster::prepare(Setup { nodes: 4, ..one_disk() });
+    rig.bootstrap(|index| rig.start(index)).unwrap();
+    for command in [
+        "node cordon node4",
+        "volume create db --size 100MiB --replicas 3",
+        "node cordon node2",
+        "node cordon node3",
+        "volume create filler --size 150MiB --replicas 1 --reserve",
+        "node uncordon node4",
+    ] {
+        rig.run(command);
+    }
+    let is_reserved = || rig.show("volume show db")["placement"]["reserve"] == true;
+    // The replica on node1 has to move to node4, and that move ends only when node3 is back.
+    rig.kill(2).unwrap();
+    rig.until("node list", |it| it[2]["online"] == false);
+    rig.try_run("volume place db --reserve true")
+        .exits(1, "repeat the request when they have moved");
+    rig.start(2).unwrap();
+    rig.until("volume show db", |it| {
+        let replicas = it["replicas"].as_array().unwrap();
+        it["health"]["state"] == "healthy" && replicas.iter().all(|it| it["node"] != "node1")
+    });
+    assert!(!is_reserved());
+    rig.run("volume place db --reserve true");
+    assert!(is_reserved());
+}
