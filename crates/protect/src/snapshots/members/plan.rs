@@ -87,9 +87,13 @@ pub(super) fn rank(
     if holders.is_empty() {
         return Err(CreateError::TooManyReplicas(source.name.clone()));
     }
-    if holders.iter().any(|it| !short_nodes.contains(&it.node)) {
-        holders.retain(|it| !short_nodes.contains(&it.node));
-    }
+    let mut avoid = |is_avoided: &dyn Fn(NodeId) -> bool| {
+        if !holders.iter().all(|it| is_avoided(it.node)) {
+            holders.retain(|it| !is_avoided(it.node));
+        }
+    };
+    avoid(&|node| short_nodes.contains(&node));
+    avoid(&|node| catalogue.node(node).is_some_and(|it| it.is_tie_breaker));
     holders.sort_by_key(|it| {
         let is_tagged = rules.tags.is_subset(&catalogue.disk_tags(it.disk));
         let is_near = Some(it.node) == wishes.near;
@@ -161,6 +165,19 @@ mod tests {
         assert_eq!(round(&[state(2, 7, 6)]), (1, false, false));
         assert_eq!(round(&[state(2, 7, 7)]), (1, false, true));
         assert_eq!(search.holders(&catalogue), [copy(1), copy(2)]);
+    }
+
+    #[test]
+    fn a_clone_starts_on_a_tie_breaker_only_if_no_other_node_has_its_origin() {
+        let role = holdfast_meta::ProvisioningChange::TieBreaker(copy(1).node, true);
+        let (catalogue, source) =
+            holdfast_fixtures::after(&[holdfast_meta::Command::Provisioning(role)]);
+        let ranked = |holders| {
+            let wishes = (Wishes::default(), &BTreeSet::new());
+            rank(&catalogue, &source, holders, &PlacementRules::default(), wishes).unwrap()
+        };
+        assert_eq!(ranked(vec![copy(1), copy(2)]), [copy(2)]);
+        assert_eq!(ranked(vec![copy(1)]), [copy(1)]);
     }
 
     #[test]
