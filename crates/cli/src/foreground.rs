@@ -189,10 +189,10 @@ pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
     let is_compute = matches!(settings.role, NodeRoleArg::Compute | NodeRoleArg::Restricted);
     let is_tie_breaker = settings.role == NodeRoleArg::TieBreaker;
     if is_tie_breaker && !settings.disks.disk.is_empty() {
-        return usage("a tie-breaker has no disks; remove --disk or --role");
+        return usage("a tie-breaker has no disks; drain and remove them first, or remove --role");
     }
     if is_compute && !settings.disks.disk.is_empty() {
-        return usage("a compute node has no disks; remove --disk or --role");
+        return usage("a compute node has no disks; drain and remove them first, or remove --role");
     }
     if is_compute && network.seed.is_empty() {
         return usage("a compute node cannot form a cluster; name a storage node with --seed");

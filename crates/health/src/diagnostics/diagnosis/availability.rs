@@ -57,7 +57,9 @@ pub(super) fn nodes(report: &mut Report<'_>) {
             report.add(draft);
         }
         if let Some(fault) = node.metadata_fault.as_ref().filter(|_| evidence.concerns(component)) {
-            let summary = format!("Node {name} cannot take part in the metadata group.");
+            let summary = format!(
+                "Node {name} cannot take part in the metadata group, or could not after a restart."
+            );
             let draft = Draft::new(Cause::MetadataQuorum, Severity::Warning, component, summary)
                 .category("nodes with a metadata fault")
                 .fact("reason", fault)

@@ -21,7 +21,8 @@ pub(super) fn disks(report: &mut Report<'_>) {
                 .fact("replicas", disk.replicas)
                 .remedy(format!(
                     "Move them with `{drain}`. If no other node can take a volume's replica, lower \
-                     its number of replicas. To keep them, restart the node with `--role storage`."
+                     its number of replicas. To keep them, restart the node with `--role storage` \
+                     and its disks."
                 ));
             report.add(draft);
         }
