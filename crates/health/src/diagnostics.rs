@@ -42,9 +42,9 @@ pub struct Diagnostics {
     rebuild_marks: Mutex<rebuild_marks::RebuildMarks>,
     exceptions: Shared<Result<Exceptions, ShardGone>>,
     pub restricted_users: restricted_users::RestrictedUsers,
-    /// [`forecast::UsageHistory::reader`] must run as a task.
+    /// `forecast::UsageHistory::reader` must run as a task.
     pub usage: Arc<forecast::UsageHistory>,
-    /// [`disk_pace::DiskPaces::reader`] must run as a task.
+    /// `disk_pace::DiskPaces::reader` must run as a task.
     pub paces: Arc<disk_pace::DiskPaces>,
     /// The result of this node's last survey, or its copy of the leader's.
     pub(crate) history: watch::Sender<Arc<HealthHistory>>,

@@ -1,7 +1,7 @@
 //! The `/metrics` page (docs/monitoring.md, ADR 0072).
 //!
 //! A scrape asks no other node. Engines, replicas and disks count without locks, and are read with
-//! a few messages to each shard. The series about the whole cluster come from the latest [`Survey`],
+//! a few messages to each shard. The series about the whole cluster come from the latest `Survey`,
 //! which the metadata leader takes in the background.
 
 mod backups;

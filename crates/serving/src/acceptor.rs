@@ -189,7 +189,7 @@ impl Acceptor {
     }
 
     /// Closes every connection after its pending requests are answered. This waits at most
-    /// [`CLOSE_MAX`] for clients that do not read their replies.
+    /// `CLOSE_MAX` for clients that do not read their replies.
     pub async fn close_connections(&self) {
         let closing = self.control.cluster.shard.each(|_| async {
             let all = shard_exports::all_connections();

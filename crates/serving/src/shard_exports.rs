@@ -1,5 +1,5 @@
 //! Tracks the client connections and the block device of each volume on a shard. Only
-//! [`SharedExport`] leaves the shard's thread.
+//! `SharedExport` leaves the shard's thread.
 //!
 //! The device can change while clients stay connected. It is the engine's device while the engine
 //! is local, and otherwise a [`Relay`](holdfast_frontend::Relay) to the engine's node.

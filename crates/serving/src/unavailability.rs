@@ -34,7 +34,7 @@ pub(crate) async fn reason(
     }
 }
 
-/// Like [`reason`], but based on the status of a running engine.
+/// Like `reason`, but based on the status of a running engine.
 pub fn engine_reason(
     cluster: &Cluster,
     failures: &AttachFailures,

@@ -56,7 +56,7 @@ pub(crate) async fn reclaim(
     Ok(Some(format!("its space is no longer reserved, because {cause}")))
 }
 
-/// Reserves the space of a restored volume. As in [`reclaim`], a refusal is only a notice.
+/// Reserves the space of a restored volume. As in `reclaim`, a refusal is only a notice.
 /// The catalogue records the `spared` volumes only from feature level 9 on, so the claim names them.
 pub async fn reserve_restored(
     cluster: &Cluster,

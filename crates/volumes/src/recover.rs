@@ -1,6 +1,6 @@
 //! Last-resort recovery: reports a volume's surviving replicas, and recovers it from one of them.
 //!
-//! A recovery has three stages. Each observes the replicas, asks [`plan`] for its commands, and
+//! A recovery has three stages. Each observes the replicas, asks `plan` for its commands, and
 //! proposes them:
 //!
 //! 1. If the volume has two histories and still serves the chosen one, its engine is stopped.

@@ -1,8 +1,8 @@
 //! Keeps the cluster's volumes healthy. Every few seconds, the metadata leader runs one pass:
 //!
-//! 1. It *observes* the nodes' states. [`observer`] turns them into the planner's input, and times
+//! 1. It *observes* the nodes' states. `observer` turns them into the planner's input, and times
 //!    each fault. These timers restart when the leader changes.
-//! 2. It *plans* without I/O ([`plan`]), first for the volumes that have changed or are unsettled,
+//! 2. It *plans* without I/O (`plan`), first for the volumes that have changed or are unsettled,
 //!    and for all volumes if that is not enough (ADR 0047).
 //! 3. It *applies* the plan: it proposes each step, and records it as an event.
 

@@ -29,12 +29,12 @@ pub struct ClusterClock {
     estimator: Mutex<Estimator>,
 }
 
-/// A reading of the [`ClusterClock`], in seconds since 1970.
+/// A reading of the `ClusterClock`, in seconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reading {
     /// The median of three or more clocks, and otherwise the local clock.
     pub now_s: u64,
-    /// `now_s` without a step that is younger than [`SETTLE_S`].
+    /// `now_s` without a step that is younger than `SETTLE_S`.
     pub settled_s: u64,
 }
 

@@ -93,7 +93,7 @@ impl Cluster {
 
     /// Tells the other nodes that this one is shutting down. A node that misses the announcement, or
     /// runs an earlier release, treats the shutdown as a failure. Returns when the remaining voters
-    /// of each volume are close to their quorum, or after [`COVER_MAX`].
+    /// of each volume are close to their quorum, or after `COVER_MAX`.
     pub async fn announce_stop(&self) {
         let mut retry = Retry::every(COVER_POLL_INTERVAL).within(COVER_MAX);
         let mut nodes = self.node_ids();

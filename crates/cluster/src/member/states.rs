@@ -39,7 +39,7 @@ impl NodeStates {
         self.known.get(&node)?.vitals.as_ref()
     }
 
-    /// See [`NodeState::unfit`].
+    /// See `NodeState::unfit`.
     pub fn unfit(&self, node: NodeId) -> Option<&Fault> {
         self.known.get(&node)?.unfit()
     }

@@ -1,5 +1,5 @@
 //! Creates a volume on disks of its own. This module gathers the facts and applies the result, and
-//! [`plan`] decides.
+//! `plan` decides.
 
 use super::{
     Request, both, default_replicas,

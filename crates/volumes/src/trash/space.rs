@@ -1,4 +1,4 @@
-//! Watches the local drives that hold a part of the trash, and gives up what the [gate] permits.
+//! Watches the local drives that hold a part of the trash, and gives up what the gate permits.
 //! Only a drive's own node decides, because only it knows when a deletion has freed its space.
 
 use super::{

@@ -1,5 +1,5 @@
 //! Creates a restored volume or a standby, and turns a volume into a standby for a failback. This
-//! module gathers the facts and applies the step that [`plan`] chooses.
+//! module gathers the facts and applies the step that `plan` chooses.
 
 pub(crate) mod plan;
 

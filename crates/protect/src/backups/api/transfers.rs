@@ -84,7 +84,7 @@ fn owner(volume: &Volume) -> (VolumeId, &str) {
     origin.unwrap_or((volume.id, volume.name.as_str()))
 }
 
-/// The transfers that use the engines of `volumes`, by their [`owner`]. It needs no leader.
+/// The transfers that use the engines of `volumes`, by their `owner`. It needs no leader.
 /// Their nodes are asked, unless the caller has `states` with their transfers.
 pub async fn of_volumes(
     cluster: &Cluster,

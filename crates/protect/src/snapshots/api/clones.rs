@@ -1,4 +1,4 @@
-//! Creates clones. This module gathers the facts and applies the result, and [`plan`] decides.
+//! Creates clones. This module gathers the facts and applies the result, and `plan` decides.
 //!
 //! A clone's first replicas are on the source's disks. The repair controller then adds and moves
 //! replicas until the clone's own count and rules are met.
