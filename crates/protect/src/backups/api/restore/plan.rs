@@ -160,8 +160,11 @@ fn lacking(
     let asked = resolve(&request.settings, &held.settings)?;
     let mut differing = SettingsPatch::between(&held.settings, &asked);
     let exists = |_| Refusal::Exists { name: held.name.clone(), could_overwrite: false };
-    creation::check_completion(held, &differing, facts.catalogue.feature_level())
-        .map_err(exists)?;
+    // A failback takes several entries, so its repetition may have to complete it.
+    if !request.overwrite {
+        creation::check_completion(held, &differing, facts.catalogue.feature_level())
+            .map_err(exists)?;
+    }
     Ok(creation::take_lacking(&mut differing, &held.settings))
 }
 
