@@ -97,6 +97,10 @@ impl Growth {
             });
             return task.await.unwrap_or_else(|_| Err(moving(&name, REPEAT)));
         };
+        // A resize that cannot fit must not replace the pending one.
+        let (_, after) = self.outcome(&cluster.catalogue())?;
+        let facts = Box::pin(room::observe(&cluster, &[], after.settings.reserve)).await;
+        fit(&facts, &after).ok_or_else(|| refusal.clone())?;
         let turn = register(&mut cluster.growths.lock(), self.volume.id, size_bytes);
         let (mut own_turn, (mut answer, answered)) = (turn.clone(), oneshot::channel());
         tokio::spawn(async move {
