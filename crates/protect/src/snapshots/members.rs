@@ -7,7 +7,7 @@ use super::{
     engine_node,
 };
 use futures_util::future::try_join_all;
-use holdfast_cluster::{Cluster, hung::hung_drives, runner::Retry};
+use holdfast_cluster::{Cluster, Scope, peer::Topic, runner::Retry};
 use holdfast_meta::{
     Command, NewClone, PlacementRules, Rejected, ReplicaMember, ReplicaSet, Snapshot,
     SnapshotRejection, StripeRef, Volume, VolumeName, VolumeSummary, placement::Wishes,
@@ -75,12 +75,14 @@ pub(crate) async fn choose_members(
     let asked: Vec<_> = volume.stripes().map(|stripe| holders(cluster, now, stripe)).collect();
     // The catalogue chooses the members of the further stripes.
     let holders = try_join_all(asked).await?.swap_remove(0);
-    let catalogue = cluster.catalogue();
-    let holders = plan::rank(&catalogue, source, holders, rules, (wishes, short_nodes))?;
-    let mut hung = BTreeSet::new();
-    if holders.len() > usize::from(count) {
-        hung = hung_drives(cluster, holders.iter().map(|it| it.node).collect()).await;
-    }
+    let nodes = Vec::from_iter(holders.iter().map(|it| it.node));
+    // The vitals can be slow, and matter only if there is a choice.
+    let vitals = (holders.len() > usize::from(count)).then_some(Topic::Vitals);
+    let topics = Vec::from_iter(vitals.into_iter().chain([Topic::Faults]));
+    let states = cluster.states(&Scope::disks(nodes.clone()), &topics).await;
+    let unfit = nodes.into_iter().filter(|it| states.unfit(*it).is_some()).collect();
+    let (catalogue, hung) = (cluster.catalogue(), states.hung_drives());
+    let holders = plan::rank(&catalogue, source, holders, rules, (wishes, [short_nodes, &unfit]))?;
     Ok(plan::place(&catalogue, volume, (holders, &hung), rules, wishes, count))
 }
 

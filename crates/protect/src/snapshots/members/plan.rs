@@ -75,13 +75,14 @@ impl Search {
     }
 }
 
-/// The `holders` whose disks can take a clone, the best first.
+/// The `holders` whose disks can take a clone, the best first. Nodes that lack the room, are unfit or are
+/// tie-breakers count only if no other node holds the snapshot.
 pub(super) fn rank(
     catalogue: &Catalogue,
     source: &Volume,
     mut holders: Vec<ReplicaMember>,
     rules: &PlacementRules,
-    (wishes, short_nodes): (Wishes<'_>, &BTreeSet<NodeId>),
+    (wishes, [short_nodes, unfit]): (Wishes<'_>, [&BTreeSet<NodeId>; 2]),
 ) -> Result<Vec<ReplicaMember>, CreateError> {
     holders.retain(|it| catalogue.disk_totals(it.disk).volumes < REPLICAS_PER_DISK_MAX);
     if holders.is_empty() {
@@ -93,6 +94,7 @@ pub(super) fn rank(
         }
     };
     avoid(&|node| short_nodes.contains(&node));
+    avoid(&|node| unfit.contains(&node));
     avoid(&|node| catalogue.node(node).is_some_and(|it| it.is_tie_breaker));
     holders.sort_by_key(|it| {
         let is_tagged = rules.tags.is_subset(&catalogue.disk_tags(it.disk));
@@ -168,16 +170,17 @@ mod tests {
     }
 
     #[test]
-    fn a_clone_starts_on_a_tie_breaker_only_if_no_other_node_has_its_origin() {
+    fn a_clone_starts_on_a_tie_breaker_or_an_unfit_node_only_if_no_other_node_has_its_origin() {
         let role = holdfast_meta::ProvisioningChange::TieBreaker(copy(1).node, true);
         let (catalogue, source) =
             holdfast_fixtures::after(&[holdfast_meta::Command::Provisioning(role)]);
         let ranked = |holders| {
-            let wishes = (Wishes::default(), &BTreeSet::new());
+            let wishes = (Wishes::default(), [&BTreeSet::new(), &[copy(3).node].into()]);
             rank(&catalogue, &source, holders, &PlacementRules::default(), wishes).unwrap()
         };
-        assert_eq!(ranked(vec![copy(1), copy(2)]), [copy(2)]);
+        assert_eq!(ranked(vec![copy(1), copy(2), copy(3)]), [copy(2)]);
         assert_eq!(ranked(vec![copy(1)]), [copy(1)]);
+        assert_eq!(ranked(vec![copy(3)]), [copy(3)]);
     }
 
     #[test]
