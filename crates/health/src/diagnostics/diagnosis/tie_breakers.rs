@@ -16,14 +16,18 @@ pub(super) fn disks(report: &mut Report<'_>) {
         if is_misplaced && !is_draining && evidence.concerns(component) {
             let (name, drain) = (evidence.disk_name(id), advice::drain_disk(&id));
             let summary = format!("Disk {name} holds replicas, but its node is a tie-breaker.");
+            let restart = "restart the node with `--role storage` and its disks";
+            let remedy = match disk.is_unopened {
+                true => format!("The node has not opened this disk, so first {restart}."),
+                false => format!(
+                    "Move them with `{drain}`. If no other node can take a volume's replica, lower \
+                     its number of replicas. To keep them, {restart}."
+                ),
+            };
             let draft = Draft::new(Cause::Placement, Severity::Warning, component, summary)
                 .category("disks of tie-breakers with replicas")
                 .fact("replicas", disk.replicas)
-                .remedy(format!(
-                    "Move them with `{drain}`. If no other node can take a volume's replica, lower \
-                     its number of replicas. To keep them, restart the node with `--role storage` \
-                     and its disks."
-                ));
+                .remedy(remedy);
             report.add(draft);
         }
     }
