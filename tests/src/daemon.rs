@@ -394,6 +394,11 @@ impl Daemon {
         }
         let status = self.child.wait().map_err(Error::io("wait for the daemon"))?;
         self.ended = Some(status);
+        // A daemon that fails prints its reason last, and that line may still be in the pipe.
+        if status.code().is_some_and(|code| code != 0) {
+            let unread = |lines: &mut Lines| lines.ended < 2 && lines.reader != Reader::Stalled;
+            drop(self.log.changed.wait_timeout_while(self.log.lock(), STOP_MAX, unread));
+        }
         Ok(status)
     }
 
