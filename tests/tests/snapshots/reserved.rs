@@ -175,12 +175,12 @@ fn the_largest_reported_size_counts_the_trash_and_can_be_reserved() {
         rig.run("cluster defaults --trash 1h");
         assert_eq!(fill(rig, VOLUME, 128, 1), 128);
         rig.run("volume detach demo");
-        rig.run("volume delete demo");
         let path = format!("/v1/capacity?reserve=true&stripes={stripes}");
         let largest =
             || crate::cluster::top::api(rig.dir(0), "GET", &path, "")["largest_bytes"].as_u64();
-        // The trash holds half of the disk.
-        rig.until("disk list", |_| largest() > Some(DISK_MIB as u64 / 2 * MIB as u64));
+        let before = largest().unwrap();
+        rig.run("volume delete demo");
+        rig.until("disk list", |_| largest() > Some(before + 96 * MIB as u64));
         rig.run(&format!(
             "volume create db --size {} --reserve --stripes {stripes}",
             largest().unwrap()
@@ -190,7 +190,7 @@ fn the_largest_reported_size_counts_the_trash_and_can_be_reserved() {
 
 #[test]
 fn the_largest_reported_size_of_an_empty_disk_can_be_reserved() {
-    for (capacity, stripes) in [("256MiB", 1), ("2GiB", 1), ("1GiB", 4)] {
+    for (capacity, stripes) in [("256MiB", 1), ("2GiB", 1), ("1GiB", 4), ("2GiB", 2)] {
         let setup = Setup { nodes: 1, ..Setup::three().with(["--capacity", capacity]) };
         let rig = &start(if stripes == 1 { setup } else { setup.striped(stripes) });
         let path = format!("/v1/capacity?reserve=true&stripes={stripes}");

@@ -151,7 +151,8 @@ impl Cluster {
         let catalogue = self.catalogue();
         let states =
             Claims::probes(&catalogue, &[], |_| true).send(self, ReservedQuery::Assess).await;
-        let sure = |(drive, left)| (drive, left - i128::from(overhead_bytes(&catalogue, drive)));
+        let size = |drive| catalogue.drive(drive).map_or(0, |it| it.capacity_bytes);
+        let sure = |(drive, left)| (drive, left - i128::from(overhead_bytes(drive, size(drive))));
         balances(&catalogue, &states).into_iter().map(sure).collect()
     }
 

@@ -2,6 +2,7 @@
 
 use super::ANSWER_MAX;
 use crate::peer::ClaimState;
+use holdfast_io::EXTENT_BYTES;
 use holdfast_meta::{
     Catalogue, Volume, placement::reservable_share, repair_controller::trash::held_by_trash,
 };
@@ -17,8 +18,8 @@ const SHORT_MAX: Duration = Duration::from_secs(3);
 const TRASH_WAIT_MAX: Duration = Duration::from_secs(20);
 /// The most that the store of one part keeps for checkpoints and catch-ups.
 const KEPT_BYTES_MAX: u64 = 64 << 20;
-/// The most that a part has allocated ahead of its needs when its drive is full.
-const SPARE_BYTES_MAX: u64 = 3 * holdfast_io::EXTENT_BYTES;
+/// The largest step by which a store grows.
+const STEP_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Shortage {
@@ -115,16 +116,17 @@ pub(super) fn trash_covers(
     let trash = held_by_trash(catalogue, held_bytes, is_short, &volume.backups.spared);
     short.iter().all(|it| {
         let gained = reservable_share(*trash.get(&it.drive).unwrap_or(&0));
-        gained >= it.missing_bytes + overhead_bytes(catalogue, it.drive)
+        gained >= it.missing_bytes + overhead_bytes(it.drive, it.needed_bytes)
     })
 }
 
-/// The most that a drive loses of what it has offered, once it grows to supply it. A store keeps a share
-/// of its slots for checkpoints and catch-ups, and a part keeps some extents that another part may need.
-pub(super) fn overhead_bytes(catalogue: &Catalogue, drive: DriveId) -> u64 {
+/// The most that a drive loses of what it has offered, when it grows by `bytes`. A store keeps a share of
+/// its slots for checkpoints and catch-ups. A part keeps three steps of growth, and the rest of an extent,
+/// which the part that grows last may need.
+pub(super) fn overhead_bytes(drive: DriveId, bytes: u64) -> u64 {
     let parts = drive.parts().count() as u64;
-    let capacity_bytes = catalogue.drive(drive).map_or(0, |it| it.capacity_bytes);
-    (capacity_bytes / 48).min(parts * KEPT_BYTES_MAX) + (parts - 1) * SPARE_BYTES_MAX
+    let step = (bytes / parts / 8).clamp(EXTENT_BYTES, STEP_BYTES_MAX);
+    (bytes / 48).min(parts * KEPT_BYTES_MAX) + (parts - 1) * (3 * step + EXTENT_BYTES)
 }
 
 pub(super) fn shortages(states: &BTreeMap<DriveId, ClaimState>) -> Vec<Shortage> {
