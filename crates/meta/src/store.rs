@@ -25,6 +25,7 @@ mod testdisk;
 mod tests;
 
 pub(crate) use error::StoreError;
+pub(crate) use file::FreeSpaceGate;
 pub(crate) use log::LogStore;
 pub(crate) use machine::{StateMachine, as_snapshot};
 pub(crate) use reset::ReplayedState;
@@ -33,7 +34,6 @@ use crate::MetaError;
 use crate::raft::{LogId, repr::LogIdRepr};
 use database::{CACHE_BYTES, DatabaseHandle};
 use error::DatabaseError;
-use file::FreeSpaceGate;
 use holdfast_io::crashsafe;
 use holdfast_io::waits::{Dependency, Wait};
 use holdfast_types::NodeId;

@@ -12,7 +12,7 @@ mod recovered;
 
 use super::*;
 use crate::catalogue::tests as fixtures;
-use crate::{DiskSpec, NodeSpec};
+use crate::{DiskSpec, NodeSpec, store::FreeSpaceGate};
 use holdfast_testkit::Wait;
 use holdfast_types::{DiskId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,6 +111,7 @@ struct Host {
     level_policy: LevelPolicy,
     is_compute: bool,
     group: Option<MetaGroup>,
+    waits: Option<WaitGuard>,
 }
 
 impl Host {
@@ -127,6 +128,7 @@ impl Host {
             level_policy: LevelPolicy::Auto,
             is_compute: false,
             group: None,
+            waits: None,
         }
     }
 
@@ -155,6 +157,7 @@ impl Host {
         let group = MetaGroup::open_tuned(config, self.tuning, Arc::new(link)).await?;
         self.world.at.lock().insert(self.address.clone(), (self.id, group.clone()));
         self.group = Some(group.clone());
+        self.waits.replace(WaitGuard(group.inner.store.space_gate().clone()));
         Ok(group)
     }
 
@@ -220,6 +223,16 @@ impl Host {
 
     fn status(&self) -> MetaStatus {
         self.group().status()
+    }
+}
+
+/// Ends the waits of a store's writes when it is dropped. They would otherwise outlive the directory,
+/// and keep a failed test from ending.
+struct WaitGuard(FreeSpaceGate);
+
+impl Drop for WaitGuard {
+    fn drop(&mut self) {
+        self.0.allow_waiting(false);
     }
 }
 

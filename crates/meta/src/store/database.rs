@@ -125,6 +125,8 @@ impl DatabaseHandle {
         publish(&new, dir, path)?;
         state.db = Some(open(path, &self.space_gate)?);
         state.file = FileIdentity::at(path).ok();
+        // A caller that failed on the old file finds it replaced, and will not clear its fault.
+        self.fault.lock().take();
         Ok(())
     }
 

@@ -274,8 +274,12 @@ async fn a_member_survives_a_failed_write_or_flush() {
     host.join(&[]).await;
     propose(&host, put_node(1)).await.unwrap();
     for (number, faults) in (1..).zip([1, 2, 3, 4, 5, 6, 7]) {
-        host.group().inner.store.space_gate().fail(faults);
-        propose(&host, mark(number)).await.unwrap();
+        let inner = &host.group().inner;
+        let proposal = crate::raft::Proposal::new(*inner.applied.borrow(), mark(number));
+        inner.store.space_gate().fail(faults);
+        // `propose` would rightly refuse if a write in the background met the fault first.
+        let answer = inner.propose_here(proposal, LONG).await;
+        assert_matches!(answer, message::GroupResponse::Proposed { .. });
     }
     assert_eq!(host.status().failed, None);
     host.restart().await;
