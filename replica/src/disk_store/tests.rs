@@ -9,6 +9,7 @@ macro_rules! result_of {
 
 mod basics;
 mod catchup;
+mod claims;
 mod compaction;
 mod compare;
 mod cuts;

@@ -113,6 +113,8 @@ impl Growth {
     /// Shrinks the steps of a drive's `parts` along with its free space. A part keeps only a few steps in reserve,
     /// so it returns the rest before another part runs out.
     pub(super) fn share(&mut self, free_slots: u64, parts: u64) {
+        // Another part has returned space.
+        self.no_space &= free_slots / parts <= self.pooled_slots;
         self.pooled_slots = free_slots / parts;
         self.step_max = (self.pooled_slots / GROWTH_DIVISOR).min(*GROWTH_SLOTS.end());
     }
@@ -132,6 +134,12 @@ impl SlotStore {
     /// Like [`Self::growth_slots`], without what the other parts of the drive have taken.
     pub(crate) fn available_growth_slots(&self) -> u64 {
         self.growth_slots().min(self.shares().map_or(u64::MAX, |it| it.free_slots()))
+    }
+
+    /// Returns how many of `more` slots of growth may never be promised. The data area keeps more free
+    /// slots when it is larger, and it cannot take a rest that is smaller than its last step.
+    pub(crate) fn growth_overhead(&self, more: u64) -> u64 {
+        if more == 0 { 0 } else { self.kept_of_growth(more) + GROWTH_SLOTS_LAST }
     }
 
     /// Whether the data area can grow: it is below its capacity or has punched slots, and the last

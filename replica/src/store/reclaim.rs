@@ -62,6 +62,10 @@ impl ReclaimState {
 }
 
 impl SlotStore {
+    /// The most free slots that a part does not return to its exhausted drive: its smallest steps, and
+    /// the rest of an extent.
+    pub(crate) const UNRETURNED_SLOTS: u64 = (STEPS_KEPT + 1) * EXTENT_SLOTS;
+
     /// Finds the free slots that have no backing space. Call this after recovery has marked the
     /// slots of the surviving records, and before any allocation.
     pub(crate) fn find_holes(&mut self, disk: &mut dyn Disk) {

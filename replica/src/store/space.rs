@@ -40,6 +40,14 @@ const PROMISED_OF: (u64, u64) = (8, 9);
 const EXCHANGE_DIVISOR: u64 = 128;
 const EXCHANGE_SLOTS_MAX: u64 = 256;
 
+fn exchange_slots(slots: u64) -> u64 {
+    (slots / EXCHANGE_DIVISOR).min(EXCHANGE_SLOTS_MAX)
+}
+
+fn with_upper_levels(pages: u64) -> u64 {
+    pages + pages / 4
+}
+
 /// A run of consecutive physical slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PhysRun {
@@ -132,11 +140,15 @@ impl SlotStore {
 
     /// Returns the free slots that are never promised.
     pub(super) fn kept_free(&self) -> u64 {
-        self.kept_for_pages() + self.exchange_slots()
+        self.kept_for_pages() + exchange_slots(self.slots())
     }
 
-    fn exchange_slots(&self) -> u64 {
-        (self.slots() / EXCHANGE_DIVISOR).min(EXCHANGE_SLOTS_MAX)
+    /// Returns by how much [`Self::kept_free`] rises when the data area grows by `more` slots.
+    pub(super) fn kept_of_growth(&self, more: u64) -> u64 {
+        let pages = |slots| with_upper_levels(self.dirty_limit_of(slots));
+        let (before, after) = (self.slots(), self.slots() + more);
+        Self::slots_for_pages(pages(after) - pages(before)) + exchange_slots(after)
+            - exchange_slots(before)
     }
 
     /// Whether the blocks of one slot may be redirected while `reserved` slots are promised.
@@ -144,7 +156,7 @@ impl SlotStore {
     /// The slot stays shared, so later records may still need its reservation. The blocks therefore
     /// come from space that is not promised, which includes half of the exchange slots.
     pub(crate) fn can_redirect(&self, reserved: u64) -> bool {
-        self.allows_redirects && self.can_exchange(reserved + self.exchange_slots() / 2)
+        self.allows_redirects && self.can_exchange(reserved + exchange_slots(self.slots()) / 2)
     }
 
     fn kept_for_pages(&self) -> u64 {
@@ -179,7 +191,7 @@ impl SlotStore {
     }
 
     /// The inverse of [`Self::promised`].
-    pub(super) fn needed_to_promise(slots: u64) -> u64 {
+    pub(crate) fn needed_to_promise(slots: u64) -> u64 {
         let (promised, of) = PROMISED_OF;
         (slots * of).div_ceil(promised)
     }
@@ -216,7 +228,7 @@ impl SlotStore {
             None => self.dirty_pages(),
         };
         let most = dirty.max(self.dirty_limit_wanted() + RECORD_PAGES_MAX + self.blocks.pages());
-        most + most / 4 + PAGES_SLACK
+        with_upper_levels(most) + PAGES_SLACK
     }
 
     /// Returns the free pages that the next checkpoint will have.
@@ -246,8 +258,12 @@ impl SlotStore {
 
     /// Returns the dirty limit implied by the disk size and the cache size.
     fn dirty_limit_wanted(&self) -> u64 {
-        let by_slots = (self.slots() / DIRTY_LIMIT_DIVISOR).clamp(DIRTY_LIMIT_MIN, DIRTY_LIMIT_MAX);
-        by_slots.min(self.cache.limit() as u64 / 2) + self.borrowed_pages
+        self.dirty_limit_of(self.slots()) + self.borrowed_pages
+    }
+
+    fn dirty_limit_of(&self, slots: u64) -> u64 {
+        let by_slots = (slots / DIRTY_LIMIT_DIVISOR).clamp(DIRTY_LIMIT_MIN, DIRTY_LIMIT_MAX);
+        by_slots.min(self.cache.limit() as u64 / 2)
     }
 
     /// Returns how many more map pages may become dirty, leaving some for the slot states.

@@ -188,16 +188,38 @@ fn the_largest_reported_size_counts_the_trash_and_can_be_reserved() {
     }
 }
 
+/// Asks a disk of `gib` for its largest reservation, in several layouts, and then makes it.
+fn reserve_the_largest_size(gib: u64, has_trash: bool) {
+    for (parts, stripes) in [(1, 1), (2, 1), (2, 2), (4, 1), (4, 4)] {
+        let setup = Setup { nodes: 1, ..Setup::three().with(["--capacity", &format!("{gib}GiB")]) };
+        let rig = &start(if parts == 1 { setup } else { setup.striped(parts) });
+        let path = format!("/v1/capacity?reserve=true&stripes={stripes}");
+        let largest = || {
+            let capacity = crate::cluster::top::api(rig.dir(0), "GET", &path, "");
+            capacity["largest_bytes"].as_u64().unwrap() / MIB as u64
+        };
+        // Maps take a ninth, and each part may keep up to 128 MiB for itself.
+        let least = (gib << 10) * 8 / 9 - 128 * parts as u64;
+        if has_trash {
+            rig.run("cluster defaults --trash 1h");
+            assert_eq!(fill(rig, VOLUME, 192, 1), 192);
+            rig.run("volume detach demo");
+            rig.run("volume delete demo");
+        }
+        rig.until("disk list", |_| largest() >= least);
+        rig.run(&format!("volume create db --size {}MiB --reserve --stripes {stripes}", largest()));
+    }
+}
+
 #[test]
 fn the_largest_reported_size_of_an_empty_disk_can_be_reserved() {
-    for (capacity, stripes) in [("256MiB", 1), ("2GiB", 1), ("1GiB", 4), ("2GiB", 2)] {
-        let setup = Setup { nodes: 1, ..Setup::three().with(["--capacity", capacity]) };
-        let rig = &start(if stripes == 1 { setup } else { setup.striped(stripes) });
-        let path = format!("/v1/capacity?reserve=true&stripes={stripes}");
-        let largest = &crate::cluster::top::api(rig.dir(0), "GET", &path, "")["largest_bytes"];
-        assert!(largest.as_u64() > Some(192 * MIB as u64), "{largest} of {capacity}");
-        rig.run(&format!("volume create db --size {largest} --reserve --stripes {stripes}"));
-    }
+    reserve_the_largest_size(1, false);
+    reserve_the_largest_size(4, false);
+}
+
+#[test]
+fn a_small_trash_gives_way_to_a_large_reservation() {
+    reserve_the_largest_size(4, true);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::peer::{
 use holdfast_meta::{Catalogue, Command, FeatureLevel, Rejected, Volume, placement::margin_bytes};
 use holdfast_replica::ClaimPurpose;
 use holdfast_types::{DiskId, DriveId, NodeId, VolumeId, size};
-use plan::{Shortage, Verdict, Wait, overhead_bytes, shortages};
+use plan::{Shortage, Verdict, Wait, shortages};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
@@ -149,11 +149,8 @@ impl Cluster {
             return BTreeMap::new();
         }
         let catalogue = self.catalogue();
-        let states =
-            Claims::probes(&catalogue, &[], |_| true).send(self, ReservedQuery::Assess).await;
-        let size = |drive| catalogue.drive(drive).map_or(0, |it| it.capacity_bytes);
-        let sure = |(drive, left)| (drive, left - i128::from(overhead_bytes(drive, size(drive))));
-        balances(&catalogue, &states).into_iter().map(sure).collect()
+        let probes = Claims::probes(&catalogue, &[], |_| true);
+        balances(&catalogue, &probes.send(self, ReservedQuery::AssessAnyPart).await)
     }
 
     async fn await_claims(&self, volume: &Volume, claims: &Claims) -> Result<(), String> {
@@ -171,7 +168,7 @@ impl Cluster {
                     ));
                 }
                 Verdict::Short { short, is_confirmed } => {
-                    if is_confirmed && self.trash_covers(volume, &short).await {
+                    if is_confirmed && self.trash_covers(volume, claims, &short).await {
                         wait.expect_trash();
                         for it in &short {
                             let room = Room::Reservation(it.missing_bytes);
@@ -187,12 +184,14 @@ impl Cluster {
         }
     }
 
-    async fn trash_covers(&self, volume: &Volume, short: &[Shortage]) -> bool {
+    async fn trash_covers(&self, volume: &Volume, claims: &Claims, short: &[Shortage]) -> bool {
         let catalogue = self.catalogue();
         let nodes = plan::nodes_to_measure(&catalogue, volume, short);
         let spaces = self.disk_space(&Scope::everything(nodes)).await;
         let held = spaces.into_iter().flat_map(|it| it.replicas).collect();
-        plan::trash_covers(&catalogue, &held, volume, short)
+        let is_old = self.meta.feature_level() < FeatureLevel::V9;
+        let query = if is_old { ReservedQuery::Claim } else { ReservedQuery::Assess };
+        plan::trash_covers(&catalogue, &held, volume, (short, &claims.send(self, query).await))
     }
 
     fn describe_shortage(&self, volume: &Volume, shortage: &Shortage) -> String {

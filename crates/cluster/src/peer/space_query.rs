@@ -29,8 +29,11 @@ pub enum ReservedQuery {
     Release(SpaceClaim),
     /// Lists the reserved bytes that each disk lacks.
     Shortfalls,
-    /// Answers like a claim, and neither makes it nor hastens the drive's log. It needs feature level 9.
+    /// Like a claim, but it changes nothing, and also counts what growth may cost. A claim is therefore
+    /// sure to hold once the missing bytes are free. It needs feature level 9.
     Assess(SpaceClaim),
+    /// Like `Assess`, but the answer holds whichever of the parts get the space.
+    AssessAnyPart(SpaceClaim),
 }
 
 /// The space that one volume needs on one drive.

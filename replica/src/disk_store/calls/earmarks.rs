@@ -20,6 +20,12 @@ pub struct ClaimBalance {
     pub growth_bytes: u64,
     /// Whether all reserved space is allocated, and withheld from other volumes.
     pub is_withheld: bool,
+    /// How much of the growth for the claim the disk may keep for itself.
+    pub overhead_bytes: u64,
+    /// How much more of a divided drive's space this part may take and keep from the other parts.
+    pub ahead_bytes: u64,
+    /// The free space that the reservations leave without the claim. It serves only this part.
+    pub spare_bytes: u64,
 }
 
 fn slots(bytes: u64) -> u64 {
@@ -61,7 +67,9 @@ impl DiskStore {
         }
         with.count(&self.replicas, store);
         without.count(&self.replicas, store);
-        let lacking = with.wanted().saturating_sub(self.storage.available_or_earmarked());
+        let available = self.storage.available_or_earmarked();
+        let (lacking, left) =
+            (with.wanted().saturating_sub(available), available.saturating_sub(with.wanted()));
         let growth = match is_made && !store.can_grow() {
             true => 0,
             false => store.available_growth_slots().min(underlying_bytes / SLOT_BYTES as u64),
@@ -71,6 +79,13 @@ impl DiskStore {
             lacking_bytes: slot_bytes(lacking),
             growth_bytes: slot_bytes(SlotStore::promised(growth)),
             is_withheld: lacking == 0 && earmarks.withheld() >= with.wanted(),
+            overhead_bytes: slot_bytes(
+                store.growth_overhead(SlotStore::needed_to_promise(lacking).min(growth)),
+            ),
+            ahead_bytes: slot_bytes(
+                SlotStore::promised(SlotStore::UNRETURNED_SLOTS).saturating_sub(left),
+            ),
+            spare_bytes: slot_bytes(available.saturating_sub(without.wanted())),
         }
     }
 

@@ -2,7 +2,6 @@
 
 use super::ANSWER_MAX;
 use crate::peer::ClaimState;
-use holdfast_io::EXTENT_BYTES;
 use holdfast_meta::{
     Catalogue, Volume, placement::reservable_share, repair_controller::trash::held_by_trash,
 };
@@ -16,10 +15,6 @@ use std::{
 const SHORT_MAX: Duration = Duration::from_secs(3);
 /// How long it waits for the trash to give way, which takes a commit and a checkpoint.
 const TRASH_WAIT_MAX: Duration = Duration::from_secs(20);
-/// The most that the store of one part keeps for checkpoints and catch-ups.
-const KEPT_BYTES_MAX: u64 = 64 << 20;
-/// The largest step by which a store grows.
-const STEP_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Shortage {
@@ -106,27 +101,19 @@ pub(super) fn nodes_to_measure(
 }
 
 /// Whether purges of the measured replicas would end every shortage, so that no volume is purged in vain.
+/// `assessed` has the drives' answers that include the costs of growth.
 pub(super) fn trash_covers(
     catalogue: &Catalogue,
     held_bytes: &BTreeMap<ReplicaId, u64>,
     volume: &Volume,
-    short: &[Shortage],
+    (short, assessed): (&[Shortage], &BTreeMap<DriveId, ClaimState>),
 ) -> bool {
     let is_short = |drive| short.iter().any(|it| it.drive == drive);
     let trash = held_by_trash(catalogue, held_bytes, is_short, &volume.backups.spared);
     short.iter().all(|it| {
         let gained = reservable_share(*trash.get(&it.drive).unwrap_or(&0));
-        gained >= it.missing_bytes + overhead_bytes(it.drive, it.needed_bytes)
+        matches!(assessed[&it.drive], ClaimState::Short { missing_bytes, .. } if gained >= missing_bytes)
     })
-}
-
-/// The most that a drive loses of what it has offered, when it grows by `bytes`. A store keeps a share of
-/// its slots for checkpoints and catch-ups. A part keeps three steps of growth, and the rest of an extent,
-/// which the part that grows last may need.
-pub(super) fn overhead_bytes(drive: DriveId, bytes: u64) -> u64 {
-    let parts = drive.parts().count() as u64;
-    let step = (bytes / parts / 8).clamp(EXTENT_BYTES, STEP_BYTES_MAX);
-    (bytes / 48).min(parts * KEPT_BYTES_MAX) + (parts - 1) * (3 * step + EXTENT_BYTES)
 }
 
 pub(super) fn shortages(states: &BTreeMap<DriveId, ClaimState>) -> Vec<Shortage> {
