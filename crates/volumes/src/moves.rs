@@ -12,6 +12,7 @@ use holdfast_cluster::{
 };
 use holdfast_meta::{Command, CommandOutcome, ProposeError, Volume};
 use holdfast_types::NodeId;
+use plan::Relay;
 use std::time::Duration;
 
 /// The timeout for an engine move. The old node must first complete its in-flight requests, and
@@ -97,15 +98,17 @@ pub async fn relay(
 ) -> ApiResult<Option<String>> {
     let volume = preconditions::volume(cluster, name, expect).await?;
     let node = errors::node(cluster, Some(&wanted.node))?;
-    if !wanted.relays && volume.readers.contains(&node) {
-        preconditions::compare(cluster, &volume, expect)?;
-        return read_only::end(cluster, &volume, node).await.map(|()| None);
-    }
-    if wanted.relays {
-        check_new_user(cluster, &volume, node).await?;
+    let step = plan::relay(&volume, node, wanted.relays);
+    match step {
+        Relay::EndReader => {
+            preconditions::compare(cluster, &volume, expect)?;
+            return read_only::end(cluster, &volume, node).await.map(|()| None);
+        }
+        Relay::Start => check_new_user(cluster, &volume, node).await?,
+        Relay::End | Relay::EndNone => {}
     }
     let command = Command::Relay { volume: volume.id, node, relays: wanted.relays };
     preconditions::propose(cluster, &volume, expect, command).await?;
-    let had_none = !wanted.relays && volume.serving_nodes().all(|at| at != node);
-    Ok(had_none.then(|| format!("node {} was not relaying volume {name}", wanted.node)))
+    let notice = || format!("node {} was not relaying volume {name}", wanted.node);
+    Ok((step == Relay::EndNone).then(notice))
 }

@@ -10,7 +10,7 @@ use holdfast_meta::{
     BadTag, Catalogue, Command, FillLimits, TagOwner, Tags, Volume,
     repair_controller::{MoveReason, ProposedMove, preview},
 };
-use holdfast_types::{DriveId, NodeId};
+use holdfast_types::{DriveId, NodeId, VolumeId};
 use std::collections::BTreeSet;
 
 /// Parses the tags of a request.
@@ -89,7 +89,12 @@ async fn drain_plan(cluster: &Cluster, target: TagOwner) -> MovePlan {
     let catalogue = cluster.catalogue();
     let observed = observe_cluster(cluster, &catalogue).await;
     let drain = preview::drain(&catalogue, &observed, cluster.rules, target);
-    let stuck = drain.stuck.into_iter().map(|(id, reason)| {
+    let stuck = stuck_replicas(&catalogue, drain.stuck);
+    MovePlan { stuck, ..to_api(cluster, &catalogue, &drain.moves) }
+}
+
+fn stuck_replicas(catalogue: &Catalogue, stuck: Vec<(VolumeId, String)>) -> Vec<StuckReplica> {
+    let stuck = stuck.into_iter().map(|(id, reason)| {
         let known = catalogue.volume(id);
         let has_namesake =
             |it: &Volume| catalogue.volumes().any(|other| other.id != id && other.name == it.name);
@@ -102,8 +107,7 @@ async fn drain_plan(cluster: &Cluster, target: TagOwner) -> MovePlan {
     });
     // The stripes of a volume mostly share their obstacle.
     let mut seen = BTreeSet::new();
-    let stuck = stuck.filter(|it| seen.insert((it.volume.clone(), it.reason.clone())));
-    MovePlan { stuck: stuck.collect(), ..to_api(cluster, &catalogue, &drain.moves) }
+    stuck.filter(|it| seen.insert((it.volume.clone(), it.reason.clone()))).collect()
 }
 
 fn to_api(cluster: &Cluster, catalogue: &Catalogue, moves: &[ProposedMove]) -> MovePlan {

@@ -241,13 +241,14 @@ impl Cluster {
         loop {
             let query = SnapshotQuery::HasRoom { replica };
             let answer = self.snapshot_query(node, stripe, query, LOOKUP_MAX).await;
-            let is_patient = began.elapsed() < BUSY_MAX;
+            let asks_again = match patience(&answer, began.elapsed()) {
+                Patience::Ended => false,
+                Patience::Lasts => true,
+                Patience::WhileSpaceIsAmple => !self.is_short_of_space(node, disk).await,
+                Patience::WhileNodeIsHeard => self.silent_ms(node).await.is_none(),
+            };
             match answer {
-                Ok(SnapshotResponse::HasRoom(false))
-                    if began.elapsed() < GROWTH_MAX
-                        || is_patient && !self.is_short_of_space(node, disk).await => {}
-                Err(SnapshotCallError::Query(QueryError::TimedOut { .. }))
-                    if is_patient && self.silent_ms(node).await.is_none() => {}
+                _ if asks_again => {}
                 Ok(SnapshotResponse::HasRoom(has_space)) => return Ok(has_space),
                 other => return other.and(Err(QueryError::Unexpected.into())),
             }
@@ -258,5 +259,23 @@ impl Cluster {
     async fn is_short_of_space(&self, node: NodeId, disk: DiskId) -> bool {
         let spaces = self.disk_space(&Scope::disks([node])).await;
         spaces.iter().any(|it| it.disk == disk && it.free_bytes < AMPLE_BYTES)
+    }
+}
+
+/// Whether a replica is asked for its space again.
+enum Patience {
+    Ended,
+    Lasts,
+    WhileSpaceIsAmple,
+    WhileNodeIsHeard,
+}
+
+fn patience(answer: &Result<SnapshotResponse, SnapshotCallError>, waited: Duration) -> Patience {
+    match answer {
+        Ok(SnapshotResponse::HasRoom(false)) if waited < GROWTH_MAX => Patience::Lasts,
+        _ if waited >= BUSY_MAX => Patience::Ended,
+        Ok(SnapshotResponse::HasRoom(false)) => Patience::WhileSpaceIsAmple,
+        Err(SnapshotCallError::Query(QueryError::TimedOut { .. })) => Patience::WhileNodeIsHeard,
+        _ => Patience::Ended,
     }
 }

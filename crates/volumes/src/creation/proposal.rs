@@ -11,6 +11,8 @@ use tokio::time::timeout;
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 /// The maximum delay, which is short because the volume waits for the answer.
 const RETRY_MAX: Duration = Duration::from_millis(200);
+/// How long a further entry is repeated. Much later, it could undo a request to another node.
+const COMPLETION_MAX: Duration = Duration::from_secs(60);
 
 /// Creates a volume with its settings. An older feature level needs several entries for that, so a task
 /// proposes them, which continues if the client disconnects.
@@ -40,7 +42,7 @@ pub async fn propose(cluster: &Cluster, new: Creation, has_default_count: bool) 
 async fn propose_all(cluster: Cluster, commands: Vec<Command>) -> Result<(), ProposeError> {
     let is_undecided = |it: &_| matches!(it, ProposeError::Unavailable(_) | ProposeError::Unknown);
     for command in commands {
-        let retry = Retry::backoff(RETRY_FIRST, RETRY_MAX);
+        let retry = Retry::backoff(RETRY_FIRST, RETRY_MAX).within(COMPLETION_MAX);
         retry.run(is_undecided, || cluster.propose(command.clone())).await?;
     }
     Ok(())

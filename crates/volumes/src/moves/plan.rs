@@ -10,6 +10,26 @@ use holdfast_meta::{Catalogue, Command, Precondition, Volume, VolumeName};
 use holdfast_types::{NodeId, VolumeId};
 use std::collections::BTreeSet;
 
+/// What a request to start or end a relay does.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Relay {
+    Start,
+    End,
+    /// The node does not relay the volume.
+    EndNone,
+    /// The node reads beside the writer.
+    EndReader,
+}
+
+pub(super) fn relay(volume: &Volume, node: NodeId, relays: bool) -> Relay {
+    match relays {
+        true => Relay::Start,
+        false if volume.readers.contains(&node) => Relay::EndReader,
+        false if volume.serving_nodes().any(|at| at == node) => Relay::End,
+        false => Relay::EndNone,
+    }
+}
+
 /// A condition without which a change would cut a volume's clients off.
 #[derive(Debug, PartialEq)]
 pub(super) enum Need {

@@ -13,9 +13,7 @@ use holdfast_cluster::{
     Cluster, Scope,
     api::{errors, preconditions},
 };
-use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, ProposeError, StripeRef, TrashChange, Volume, VolumeName,
-};
+use holdfast_meta::{Catalogue, Command, ProposeError, StripeRef, TrashChange, Volume, VolumeName};
 use holdfast_types::{ReplicaId, advice};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,16 +124,14 @@ pub async fn undelete(
     Ok((name, notice))
 }
 
-/// Proposes `undelete`, and returns a notice if the volume has lost its reservation. The claim of a
-/// reservation takes seconds, during which the volume is held, so that it can neither expire nor give way.
+/// Proposes `undelete`, and returns a notice if the volume has lost its reservation.
 async fn pin_and_undelete(
     cluster: Cluster,
     volume: Volume,
     undelete: Command,
 ) -> ApiResult<Option<String>> {
     let propose = |command| errors::propose(&cluster, command);
-    let must_pin = volume.settings.reserve && cluster.meta.feature_level() >= FeatureLevel::V9;
-    let term = volume.trash_term().filter(|_| must_pin);
+    let term = plan::term_to_suspend(&volume, cluster.meta.feature_level());
     if term.is_some() {
         propose(Command::Trash(TrashChange::SetTerm(volume.id, None))).await?;
     }

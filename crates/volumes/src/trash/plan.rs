@@ -5,7 +5,7 @@ use holdfast_api::types::{
 };
 use holdfast_cluster::api::errors;
 use holdfast_local::clock::format_time;
-use holdfast_meta::{Catalogue, LifecyclePhase, Volume, VolumeName};
+use holdfast_meta::{Catalogue, FeatureLevel, LifecyclePhase, TrashTerm, Volume, VolumeName};
 use holdfast_types::advice;
 
 /// The most volumes of one name that an error lists.
@@ -47,6 +47,12 @@ pub(super) fn deletion(
         _ if volume.is_in_trash() => Deletion::Purge,
         _ => Deletion::Delete,
     })
+}
+
+/// The claim of a reservation takes seconds. An undeletion lifts the volume's term meanwhile, so that it
+/// can neither expire nor give way.
+pub(super) fn term_to_suspend(volume: &Volume, level: FeatureLevel) -> Option<TrashTerm> {
+    volume.trash_term().filter(|_| volume.settings.reserve && level >= FeatureLevel::V9)
 }
 
 pub(super) enum Undeletion<'a> {

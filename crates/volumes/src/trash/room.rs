@@ -7,7 +7,7 @@ use holdfast_cluster::{Cluster, RoomFacts, api::errors, peer::Room, runner::Retr
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, Fullness, InitialSetting, MEMBERS_MAX, PartRef, Rejected,
     Volume, VolumeName,
-    placement::{self, Fit, Need, PlacementRequest, Wishes},
+    placement::{self, Fit, Need, Obstacle, PlacementRequest, Wishes},
     planner::Refusal,
 };
 use holdfast_types::DiskId;
@@ -130,6 +130,14 @@ pub async fn require_for_clone(
     let snapshots = Vec::from_iter(takes_snapshot.then(|| source.clone()));
     let fit =
         Box::pin(RoomFacts::fit(|| observe(cluster, &snapshots, need.reserves()), need)).await;
+    judge_clone(cluster, (source, takes_snapshot), fit)
+}
+
+fn judge_clone(
+    cluster: &Cluster,
+    (source, takes_snapshot): (&Volume, bool),
+    fit: Result<Fit, Obstacle>,
+) -> ApiResult<Fit> {
     // A new volume may start on a disk that is unavailable.
     if !takes_snapshot && fit.as_ref().is_err_and(|it| it.nearest() == Some(Refusal::Unavailable)) {
         return Ok(Fit::default());
