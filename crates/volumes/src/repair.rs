@@ -27,7 +27,7 @@ use holdfast_meta::{
     Catalogue, Command, ProposeError, StripeRef,
     repair_controller::{ObservedState, RepairPolicy},
 };
-use holdfast_types::{ReplicaId, StripeId, VolumeId};
+use holdfast_types::{NodeId, ReplicaId, StripeId, VolumeId};
 use observer::Observer;
 use plan::{Baseline, Facts, Plan, Step, UncheckedKeys};
 use std::{
@@ -91,6 +91,8 @@ struct Term {
     baseline: Option<Baseline>,
     /// The stripes that were not settled when they were last examined.
     unsettled: BTreeSet<StripeId>,
+    /// The nodes of maintenance engines that have shown their keys, and are not asked again.
+    keyed_hosts: BTreeSet<(VolumeId, NodeId)>,
 }
 
 impl Controller for RepairController {
@@ -179,10 +181,12 @@ impl RepairController {
         stripes: Vec<StripeRef<'a>>,
         states: &'a NodeStates,
     ) -> Facts<'a> {
-        let (Term { observer, baseline, unsettled, .. }, rules) =
+        let (Term { observer, baseline, unsettled, keyed_hosts, .. }, rules) =
             (&mut self.term, self.cluster.rules);
         let observed = observer.observe((catalogue, &stripes), states, rules, Instant::now());
-        let facts = Facts { catalogue, rules, stripes, states, observed, checked_keys: [].into() };
+        keyed_hosts.retain(|&(volume, at)| catalogue.maintenance_attachment(volume) == Some(at));
+        let checked_keys = keyed_hosts.clone();
+        let facts = Facts { catalogue, rules, stripes, states, observed, checked_keys };
         *unsettled = plan::unsettled(&facts);
         unsettled.extend(observer.awaited.keys().flat_map(|volume| volume.stripes()));
         // A new leader does not repeat the events of the old one.
@@ -198,9 +202,12 @@ impl RepairController {
     async fn observe_keys(&mut self, UncheckedKeys(pairs): UncheckedKeys, facts: &mut Facts<'_>) {
         let ask = |(volume, node)| {
             let cluster = self.cluster.clone();
-            async move { volume_keys::can_serve(&cluster, node, volume).await }
+            async move { volume_keys::can_maintain(&cluster, node, volume).await }
         };
         facts.observed.keyless.extend(self.key_holders.lacking(&pairs, Instant::now(), ask).await);
+        self.term
+            .keyed_hosts
+            .extend(pairs.iter().filter(|it| !facts.observed.keyless.contains(it)));
         facts.checked_keys.extend(pairs);
     }
 

@@ -107,19 +107,40 @@ pub async fn can_serve(
     node: NodeId,
     volume: VolumeId,
 ) -> Result<(), KeyUnavailable> {
-    let catalogue = cluster.catalogue();
-    if let Some(wrapped) = target_key_for_move(&catalogue, volume, node) {
-        can_unwrap(cluster, node, KEY_OWNER, wrapped).await?;
+    let attached = cluster.volume(volume).and_then(|it| it.attached);
+    if attached.is_some_and(|at| at.node != node) {
+        can_restore(cluster, node, volume).await?;
     }
+    let catalogue = cluster.catalogue();
     let Some(wrapped) = catalogue.wrapped_key(volume) else { return Ok(()) };
     can_unwrap(cluster, node, volume, wrapped).await
 }
 
-/// The wrapped key of the backup target that the volume's restore needs if it moves `to` that node.
-fn target_key_for_move(catalogue: &Catalogue, volume: VolumeId, to: NodeId) -> Option<&str> {
-    let volume =
-        catalogue.volume(volume).filter(|it| it.attached.is_some_and(|at| at.node != to))?;
-    let target = catalogue.backup_target(&volume.inflow()?.target).ok()?;
+/// Like [`can_serve`], for an engine that may have to continue a restore without a client.
+pub async fn can_maintain(
+    cluster: &Cluster,
+    node: NodeId,
+    volume: VolumeId,
+) -> Result<(), KeyUnavailable> {
+    if cluster.volume(volume).is_some_and(|it| it.attached.is_none()) {
+        can_restore(cluster, node, volume).await?;
+    }
+    can_serve(cluster, node, volume).await
+}
+
+async fn can_restore(
+    cluster: &Cluster,
+    node: NodeId,
+    volume: VolumeId,
+) -> Result<(), KeyUnavailable> {
+    let catalogue = cluster.catalogue();
+    let Some(wrapped) = target_key(&catalogue, volume) else { return Ok(()) };
+    can_unwrap(cluster, node, KEY_OWNER, wrapped).await
+}
+
+/// The wrapped key of the backup target from which the volume is being restored.
+pub fn target_key(catalogue: &Catalogue, volume: VolumeId) -> Option<&str> {
+    let target = catalogue.backup_target(&catalogue.volume(volume)?.inflow()?.target).ok()?;
     if let TargetKey::Wrapped(wrapped) = &target.key { Some(wrapped) } else { None }
 }
 

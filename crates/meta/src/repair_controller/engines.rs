@@ -38,11 +38,13 @@ impl StripePlanner<'_> {
         }
     }
 
-    /// Moves a maintenance engine off a draining node if it has a transfer, which may never end.
+    /// Moves a maintenance engine with a transfer, which may never end, off a node that is draining or
+    /// that lacks the transfer's key.
     fn move_transfer(&self) -> Option<Command> {
         let at =
             self.stripe.volume.maintenance_node.filter(|_| self.stripe.volume.has_transfer())?;
-        if self.catalogue.scheduling_state(at) != SchedulingState::Draining {
+        let lacks_key = self.observed.keyless.contains(&(self.stripe.volume.id, at));
+        if self.catalogue.scheduling_state(at) != SchedulingState::Draining && !lacks_key {
             return None;
         }
         let mut nodes = self.present().map(|copy| copy.node);

@@ -1,6 +1,6 @@
 //! Decides the steps of a pass, with [`holdfast_meta::repair_controller`]. It performs no I/O.
 
-use super::events;
+use super::{events, stuck::volumes_of};
 use holdfast_cluster::{NodeStates, security::volume_keys};
 use holdfast_meta::{
     Catalogue, Command, Fullness, RebalanceRequest, StripeRef,
@@ -38,8 +38,8 @@ pub(super) struct Step {
     pub(super) event: String,
 }
 
-/// The plan would move engines to these nodes, which have yet to be asked for the volumes' keys.
-/// Only such destinations are asked, because a check may involve a key server.
+/// The plan would run engines on these nodes, which have yet to be asked for the volumes' keys.
+/// Only such nodes are asked, because a check may involve a key server.
 #[derive(Debug, PartialEq)]
 pub(super) struct UncheckedKeys(pub(super) Vec<(VolumeId, NodeId)>);
 
@@ -81,7 +81,7 @@ pub(super) fn unsettled(facts: &Facts<'_>) -> BTreeSet<StripeId> {
 }
 
 /// Plans for the changed and unsettled volumes, if a full pass can be skipped: the `baseline` still
-/// holds, and the steps only start or end maintenance engines.
+/// holds, and the steps only start or end maintenance engines that need no key.
 pub(super) fn for_changed(facts: &Facts<'_>, baseline: &Baseline) -> Option<Plan> {
     let Facts { catalogue, rules, stripes, observed, .. } = facts;
     let demands = trash::demands(catalogue, observed, *rules, stripes, Estimate::UpperBound);
@@ -89,7 +89,9 @@ pub(super) fn for_changed(facts: &Facts<'_>, baseline: &Baseline) -> Option<Plan
         return None;
     }
     let commands = plan_maintenance(catalogue, observed, *rules, stripes)?;
-    Some(Plan { steps: steps(facts, commands), demands })
+    unchecked_keys(facts, &commands)
+        .is_empty()
+        .then(|| Plan { steps: steps(facts, commands), demands })
 }
 
 /// Plans for all volumes. `new_id` generates the ids of new replicas.
@@ -97,22 +99,31 @@ pub(super) fn for_all(
     facts: &Facts<'_>,
     new_id: impl FnMut() -> ReplicaId,
 ) -> Result<Plan, UncheckedKeys> {
-    let Facts { catalogue, rules, stripes, observed, checked_keys, .. } = facts;
+    let Facts { catalogue, rules, stripes, observed, .. } = facts;
     let commands = plan(catalogue, observed, *rules, new_id);
-    let destinations = commands.iter().filter_map(|command| match command {
-        Command::MoveEngine { volume, to } | Command::HandOver { volume, to, .. } => {
-            Some((*volume, *to))
-        }
-        _ => None,
-    });
-    let unchecked: Vec<_> = destinations
-        .filter(|it| volume_keys::needs_key(catalogue, it.0) && !checked_keys.contains(it))
-        .collect();
+    let unchecked = unchecked_keys(facts, &commands);
     if !unchecked.is_empty() {
         return Err(UncheckedKeys(unchecked));
     }
     let demands = trash::demands(catalogue, observed, *rules, stripes, Estimate::Measured);
     Ok(Plan { steps: steps(facts, commands), demands })
+}
+
+/// The engines that need a key for which their node has not been asked. A restore starts on any node
+/// with a replica, so its present engine counts too.
+fn unchecked_keys(facts: &Facts<'_>, commands: &[Command]) -> Vec<(VolumeId, NodeId)> {
+    let restoring = |volume, node: Option<NodeId>| {
+        volume_keys::target_key(facts.catalogue, volume).and(Some(volume).zip(node))
+    };
+    let planned = commands.iter().filter_map(|command| match *command {
+        Command::MoveEngine { volume, to } | Command::HandOver { volume, to, .. } => {
+            volume_keys::needs_key(facts.catalogue, volume).then_some((volume, to))
+        }
+        Command::MaintenanceAttach { volume, node, .. } => restoring(volume, node),
+        _ => None,
+    });
+    let present = volumes_of(&facts.stripes).filter_map(|it| restoring(it.id, it.maintenance_node));
+    planned.chain(present).filter(|it| !facts.checked_keys.contains(it)).collect()
 }
 
 fn steps(facts: &Facts<'_>, commands: Vec<Command>) -> Vec<Step> {

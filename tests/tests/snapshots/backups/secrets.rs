@@ -84,3 +84,22 @@ fn secrets_stay_hidden_and_a_target_survives_a_rewrap() {
     rig.check_attached("plain", &model);
     rig.check_export("demo@one", &access(&store), &model);
 }
+
+#[test]
+fn a_restore_runs_on_the_node_that_can_unwrap_the_targets_key() {
+    let (rig, _store) = cluster_with_store(Setup { secure: true, ..nodes(3) }, BYTES);
+    let model = rig.fill();
+    rig.run("backup create demo --name one");
+    for node in [1, 2] {
+        fs::write(rig.wrapping_keys(node), wrapping_key()).unwrap();
+        rig.kill(node).unwrap();
+        rig.start(node).unwrap();
+        rig.until("node list", |it| it[node]["online"] == true);
+    }
+    // Each restore starts on any node with a replica.
+    for number in 0..5 {
+        rig.run(&format!("volume restore demo@one --as copy{number} --encrypted=false"));
+    }
+    rig.until("backup status", |it| !it.to_string().contains("copy"));
+    rig.check_attached("copy4", &model);
+}
