@@ -79,22 +79,41 @@ pub(crate) async fn keep_probing(uplink: Arc<Uplink>) -> Infallible {
     }
 }
 
+/// What the rounds of probes say about a direct path.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Use,
+    Avoid,
+    Undecided,
+}
+
+/// Judges one round. `losses` counts the rounds in which only a detour has worked, since the direct
+/// path last did. If neither route works, the storage node is at fault, so that round does not count.
+fn judge(losses: &mut usize, has_direct: bool, has_detour: bool) -> Verdict {
+    *losses = if has_direct { 0 } else { *losses + usize::from(has_detour) };
+    match *losses {
+        _ if has_direct => Verdict::Use,
+        LOSSES_MAX.. => Verdict::Avoid,
+        _ => Verdict::Undecided,
+    }
+}
+
 async fn watch(uplink: Arc<Uplink>, address: String) -> Infallible {
-    let (mut direct, mut detour, mut losses) = (None::<Stream>, None::<Stream>, 0_usize);
+    let (mut direct, mut detour) = (None::<Stream>, None::<Stream>);
+    let (mut losses, mut verdict) = (0, Verdict::Undecided);
     loop {
         let is_doubted = uplink.paths.doubted.lock().remove(&address);
         direct = probe(&uplink, &address, Route::Direct, direct.filter(|_| !is_doubted)).await;
-        if direct.is_some() {
-            (detour, losses) = (None, 0);
-            uplink.paths.avoided.lock().remove(&address);
-        } else {
-            // Until the verdict, both routes need a handshake, so a busy CPU fails them alike.
-            let kept = detour.filter(|_| !is_doubted && losses >= LOSSES_MAX);
-            detour = probe(&uplink, &address, Route::Detour, kept).await;
-            losses += usize::from(detour.is_some());
-            if losses >= LOSSES_MAX {
-                uplink.paths.avoid(&address);
-            }
+        // Until the verdict, both routes need a handshake, so a busy CPU fails them alike.
+        detour = detour.filter(|_| direct.is_none() && !is_doubted && verdict == Verdict::Avoid);
+        if direct.is_none() {
+            detour = probe(&uplink, &address, Route::Detour, detour).await;
+        }
+        verdict = judge(&mut losses, direct.is_some(), detour.is_some());
+        match verdict {
+            Verdict::Use => _ = uplink.paths.avoided.lock().remove(&address),
+            Verdict::Avoid => uplink.paths.avoid(&address),
+            Verdict::Undecided => {}
         }
         sleep(INTERVAL).await;
     }
@@ -121,4 +140,25 @@ async fn probe(
         Some(stream)
     };
     timeout(QUICK_MAX, Box::pin(echoed)).await.ok().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_direct_path_is_avoided_from_its_second_loss_until_it_works() {
+        let mut losses = 0;
+        for (has_direct, has_detour, expected) in [
+            (false, true, Verdict::Undecided),
+            (true, false, Verdict::Use),
+            (false, true, Verdict::Undecided),
+            (false, false, Verdict::Undecided),
+            (false, true, Verdict::Avoid),
+            (false, false, Verdict::Avoid),
+            (true, false, Verdict::Use),
+        ] {
+            assert_eq!(judge(&mut losses, has_direct, has_detour), expected);
+        }
+    }
 }
