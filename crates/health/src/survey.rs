@@ -60,17 +60,17 @@ impl Controller for Surveyor<'_> {
         let (context, reports) = (self.context, self.context.reports_for_cluster(self.leads).await);
         if !reports {
             context.metrics.publish(None);
-        }
-        if reports || !context.copy_history().await {
-            let working = context.working_disks().await;
-            if working != self.surveyed || Instant::now() >= self.due {
-                let elapsed = std::mem::replace(&mut self.updated, Instant::now()).elapsed();
-                let pause = Box::pin(context.survey(reports, elapsed)).await;
-                (self.due, self.surveyed) = (Instant::now() + pause.max(PAUSE_MIN), working);
+            // A node surveys for itself only if the leader's release keeps no history.
+            if context.copy_history().await {
+                (self.surveyed, self.updated) = (Vec::new(), Instant::now());
+                return Next::Idle;
             }
-        } else {
-            self.surveyed.clear();
-            self.updated = Instant::now();
+        }
+        let working = context.working_disks().await;
+        if working != self.surveyed || Instant::now() >= self.due {
+            let elapsed = std::mem::replace(&mut self.updated, Instant::now()).elapsed();
+            let pause = Box::pin(context.survey(reports, elapsed)).await;
+            (self.due, self.surveyed) = (Instant::now() + pause.max(PAUSE_MIN), working);
         }
         Next::Idle
     }

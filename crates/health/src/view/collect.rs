@@ -125,15 +125,11 @@ impl ClusterView {
         focus: Focus,
     ) -> Self {
         let cluster = &context.cluster;
-        let (only, with_backups) = match focus {
-            Focus::Volume => (Some(volumes), volumes.to_vec()),
-            Focus::Cluster(_) => (None, catalogue.volumes_with_backups().collect()),
-        };
-        // The transfers of one volume have their own query, which does not grow with the others.
-        let has_transfers = only.is_none() && !with_backups.is_empty();
+        let only = matches!(focus, Focus::Volume).then_some(volumes);
         let drains = drains::remaining(catalogue);
         let scope = scope_of_cluster(cluster, catalogue, Some(volumes));
-        let (scope, topics) = plan_examination(catalogue, scope, has_transfers, !drains.is_empty());
+        let Examination { scope, topics, with_backups, has_transfers } =
+            plan_examination(catalogue, scope, only, !drains.is_empty());
         let view = Box::pin(Self::ask_with_details(context, catalogue, &scope, &topics)).await;
         let known = has_transfers.then_some(&view.states);
         let transfers = transfers::of_volumes(cluster, catalogue, &with_backups, known).await;
@@ -185,20 +181,33 @@ fn requests_about(
 }
 
 /// Whom and what to ask beyond the details of nodes and disks.
-fn plan_examination(
-    catalogue: &Catalogue,
+struct Examination<'a> {
     scope: Scope,
+    topics: Vec<Topic>,
+    /// The volumes whose transfers are described.
+    with_backups: Vec<&'a Volume>,
+    /// Whether the answers to `topics` include those transfers.
     has_transfers: bool,
+}
+
+/// Plans the examination of the cluster, or `only` of some volumes.
+fn plan_examination<'a>(
+    catalogue: &'a Catalogue,
+    mut scope: Scope,
+    only: Option<&[&'a Volume]>,
     has_drains: bool,
-) -> (Scope, Vec<Topic>) {
+) -> Examination<'a> {
+    let with_backups = only.map_or_else(|| catalogue.volumes_with_backups().collect(), Vec::from);
+    // The transfers of one volume have their own query, which does not grow with the others.
+    let has_transfers = only.is_none() && !with_backups.is_empty();
     let mut topics = vec![Topic::Vitals, Topic::PathFaults, Topic::Waits, Topic::Exposure];
     topics.extend(has_transfers.then_some(Topic::Transfers));
-    if !has_drains {
-        return (scope, topics);
+    if has_drains {
+        // Only the planner knows what keeps a drain from finishing, and it needs every volume.
+        topics.extend(repair::topics(catalogue));
+        scope = Scope::everything(scope.nodes());
     }
-    // Only the planner knows what keeps a drain from finishing, and it needs every volume.
-    topics.extend(repair::topics(catalogue));
-    (Scope::everything(scope.nodes()), topics)
+    Examination { scope, topics, with_backups, has_transfers }
 }
 
 /// The number of volumes that count in the reports of health.
