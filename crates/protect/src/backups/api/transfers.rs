@@ -20,6 +20,12 @@ const KEY_CHECK_MAX: Duration = Duration::from_millis(500);
 /// The most keys that one request checks, because each check may involve a key server.
 const KEY_CHECKS_MAX: usize = 8;
 
+/// Identifies a transfer by the node and the volume of its engine, and by its role there.
+type Key = (Option<NodeId>, VolumeId, TransferRole);
+/// A transfer as the catalogue knows it, with the id of its [`owner`].
+type Listed = (Key, VolumeId, Transfer);
+type Reports = BTreeMap<Key, TransferReport>;
+
 /// What the catalogue records about a volume's backups.
 pub fn summary(catalogue: &Catalogue, volume: &Volume) -> VolumeBackups {
     VolumeBackups {
@@ -92,7 +98,31 @@ pub async fn of_volumes(
     volumes: &[&Volume],
     states: Option<&NodeStates>,
 ) -> BTreeMap<VolumeId, Vec<Transfer>> {
-    let mut wanted = Vec::new();
+    let listed = listed(catalogue, volumes, |node| name_of(cluster, node));
+    let nodes: BTreeSet<_> = listed.iter().filter_map(|((node, ..), ..)| *node).collect();
+    let only = volumes.first().filter(|_| volumes.len() == 1).map(|volume| volume.id);
+    let ask_node = |node| async move {
+        let transfers = match states {
+            Some(states) => states.known.get(&node).map(|it| it.transfers.clone()),
+            None => Some(ask(cluster, node, BackupQuery::Transfers(only)).await),
+        };
+        (node, transfers.unwrap_or_default())
+    };
+    let mut reports = BTreeMap::new();
+    for (node, answer) in join_all(nodes.into_iter().map(ask_node)).await {
+        reports.extend(answer.into_iter().map(|it| ((Some(node), it.volume, it.role), it)));
+    }
+    let missing_keys = missing_keys(cluster, unstarted(catalogue, &listed, &reports)).await;
+    with_progress(listed, reports, &missing_keys)
+}
+
+/// The transfers that the catalogue lists for `volumes`.
+fn listed(
+    catalogue: &Catalogue,
+    volumes: &[&Volume],
+    node_name: impl Fn(NodeId) -> String,
+) -> Vec<Listed> {
+    let mut all = Vec::new();
     for volume in volumes {
         let (id, name) = owner(volume);
         let node = catalogue.engine_node(volume);
@@ -101,14 +131,14 @@ pub async fn of_volumes(
             volume: name.to_string(),
             target: target.to_string(),
             backup: None,
-            node: node.map(|node| name_of(cluster, node)),
+            node: node.map(&node_name),
             done_bytes: 0,
             total_bytes: None,
             lag_ms: None,
             until_ms: None,
             error: None,
         };
-        let mut add = |role, transfer| wanted.push((node, (volume.id, role), transfer, id));
+        let mut add = |role, transfer| all.push(((node, volume.id, role), id, transfer));
         for job in &volume.jobs.backups {
             let (role, backup) = (TransferRole::Job(job.id), Some(job.name.to_string()));
             add(role, Transfer { backup, ..new(TransferKind::Backup, &job.target) });
@@ -123,35 +153,33 @@ pub async fn of_volumes(
             add(TransferRole::Shipper, new(TransferKind::Protection, &protection.target));
         }
     }
-    let nodes: BTreeSet<_> = wanted.iter().filter_map(|(node, ..)| *node).collect();
-    let only = volumes.first().filter(|_| volumes.len() == 1).map(|volume| volume.id);
-    let ask_node = |node| async move {
-        let transfers = match states {
-            Some(states) => states.known.get(&node).map(|it| it.transfers.clone()),
-            None => Some(ask(cluster, node, BackupQuery::Transfers(only)).await),
-        };
-        (node, transfers.unwrap_or_default())
+    all
+}
+
+/// The engines whose transfers may wait for a key, because they are encrypted and have no report.
+fn unstarted(catalogue: &Catalogue, all: &[Listed], known: &Reports) -> BTreeMap<VolumeId, NodeId> {
+    let needs_key = |(_, id, role): &Key| {
+        *role != TransferRole::Shipper && catalogue.wrapped_key(*id).is_some()
     };
-    let mut reports = BTreeMap::new();
-    for (node, answer) in join_all(nodes.into_iter().map(ask_node)).await {
-        reports.extend(answer.into_iter().map(|it| ((Some(node), (it.volume, it.role)), it)));
-    }
-    let unstarted = wanted.iter().filter(|(node, key, ..)| {
-        key.1 != TransferRole::Shipper
-            && !reports.contains_key(&(*node, *key))
-            && catalogue.wrapped_key(key.0).is_some()
-    });
-    let unstarted = unstarted.filter_map(|(node, key, ..)| Some((key.0, (*node)?))).collect();
-    let missing_keys = missing_keys(cluster, unstarted).await;
+    let silent = all.iter().map(|it| it.0).filter(|key| !known.contains_key(key));
+    silent.filter(needs_key).filter_map(|(node, id, _)| Some((id, node?))).collect()
+}
+
+/// Completes each transfer from its report, or else with the error of its key.
+fn with_progress(
+    listed: Vec<Listed>,
+    mut reports: Reports,
+    missing_keys: &BTreeMap<VolumeId, String>,
+) -> BTreeMap<VolumeId, Vec<Transfer>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
-    for (node, key, mut transfer, id) in wanted {
-        if let Some(report) = reports.remove(&(node, key)) {
+    for (key, id, mut transfer) in listed {
+        if let Some(report) = reports.remove(&key) {
             transfer.done_bytes = transfer.done_bytes.max(report.done_bytes);
             (transfer.total_bytes, transfer.lag_ms) = (report.total_bytes, report.lag_ms);
             transfer.until_ms = Some(report.until_ms).filter(|ms| *ms > 0);
             transfer.error = report.error;
         } else {
-            transfer.error = missing_keys.get(&key.0).cloned();
+            transfer.error = missing_keys.get(&key.1).cloned();
         }
         all.entry(id).or_default().push(transfer);
     }

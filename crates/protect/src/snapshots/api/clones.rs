@@ -24,7 +24,7 @@ use holdfast_volumes::{
     creation::{self, Request, proposal},
     trash::room,
 };
-use plan::{Method, Plan, Source};
+use plan::{Basis, Method, Plan, Source};
 
 /// Creates a clone unless it exists, and returns a notice for the caller.
 pub async fn create(
@@ -138,16 +138,14 @@ async fn copy(
     let new = Box::pin(creation::rehearse(cluster, security, &request)).await?;
     room::require_for_clone(cluster, (&source, is_own), plan::need_of_copy(&new, &request)).await?;
     let from = snapshot.as_ref().and_then(Snapshot::full_name).unwrap_or(source.name.clone());
-    let snapshot = match snapshot {
-        Some(snapshot) => {
-            // If no view can be made, the clone's clients would wait.
-            if cluster.catalogue().copied_view(snapshot.id).is_none() {
-                let view = snapshot_view_of(cluster, &snapshot, &source, cluster.me.id).await;
-                view.map_err(|error| failed(cluster, error))?;
-            }
-            snapshot
+    let basis = plan::basis_of_copy(&cluster.catalogue(), snapshot, &request.name);
+    let snapshot = match basis {
+        Basis::Take(label) => take_snapshot(cluster, &source, &label).await?,
+        Basis::Use(snapshot) => snapshot,
+        Basis::CheckView(snapshot) => {
+            let view = snapshot_view_of(cluster, &snapshot, &source, cluster.me.id).await;
+            view.map(|_| snapshot).map_err(|error| failed(cluster, error))?
         }
-        None => take_snapshot(cluster, &source, &plan::label_for_copy(&request.name)).await?,
     };
     request.source =
         holdfast_meta::VolumeSource::Copy(snapshot.volume, snapshot.id, from.to_string());

@@ -2,13 +2,16 @@
 
 use super::{failed, not_found, status};
 use crate::snapshots::create;
-use holdfast_api::types::{CreateSnapshotGroup, ErrorBody, ErrorCode, Expect, SnapshotGroupStatus};
+use holdfast_api::types::{
+    ApiResult, CreateSnapshotGroup, ErrorBody, ErrorCode, Expect, SnapshotGroupStatus,
+};
 use holdfast_cluster::{
     Cluster,
     api::{errors, preconditions},
 };
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, GROUP_VOLUMES_MAX, SnapshotChange, SnapshotLabel,
+    SnapshotName,
 };
 use holdfast_types::SnapshotId;
 use std::collections::BTreeSet;
@@ -18,12 +21,7 @@ pub async fn create(
     expect: Expect,
     create: CreateSnapshotGroup,
 ) -> Result<SnapshotGroupStatus, ErrorBody> {
-    let name = errors::parse(&create.name)?;
-    let names: BTreeSet<_> = create.volumes.iter().collect();
-    if !(1..=GROUP_VOLUMES_MAX).contains(&names.len()) {
-        let message = format!("a group must have 1 to {GROUP_VOLUMES_MAX} volumes");
-        return Err(ErrorBody::new(ErrorCode::Invalid, message, ""));
-    }
+    let (name, names) = check_request(&create)?;
     errors::catch_up(cluster).await?;
     errors::require_level(cluster, FeatureLevel::V4).await?;
     let id = |name: &String| {
@@ -41,6 +39,16 @@ pub async fn create(
     }
     let catalogue = cluster.catalogue();
     Ok(describe(&catalogue, find(&catalogue, &create.name)?))
+}
+
+/// Returns the name of the group, and those of its volumes without repetitions.
+fn check_request(create: &CreateSnapshotGroup) -> ApiResult<(SnapshotName, BTreeSet<&String>)> {
+    let (name, names) = (errors::parse(&create.name)?, BTreeSet::from_iter(&create.volumes));
+    if !(1..=GROUP_VOLUMES_MAX).contains(&names.len()) {
+        let message = format!("a group must have 1 to {GROUP_VOLUMES_MAX} volumes");
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, ""));
+    }
+    Ok((name, names))
 }
 
 pub fn list(catalogue: &Catalogue) -> Vec<SnapshotGroupStatus> {
@@ -83,5 +91,21 @@ fn describe(catalogue: &Catalogue, id: SnapshotId) -> SnapshotGroupStatus {
         created: first.created,
         created_ms: first.created_ms,
         snapshots,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limits_of_a_group_count_each_volume_once() {
+        const MAX: usize = GROUP_VOLUMES_MAX;
+        for (distinct, expected) in [(0, None), (1, Some(1)), (MAX, Some(MAX)), (MAX + 1, None)] {
+            let volumes = (0..2 * distinct).map(|n| format!("v{}", n / 2)).collect();
+            let create =
+                CreateSnapshotGroup { name: "daily".to_owned(), volumes, labels: [].into() };
+            assert_eq!(check_request(&create).ok().map(|it| it.1.len()), expected);
+        }
     }
 }

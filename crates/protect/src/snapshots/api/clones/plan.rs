@@ -104,11 +104,29 @@ pub(super) fn degraded_notice(count: usize, replicas: u8) -> Option<String> {
     })
 }
 
-/// The label of the snapshot that a copying clone takes of its source.
-pub(super) fn label_for_copy(clone: &VolumeName) -> SnapshotLabel {
-    let name = format!("clone-{:.8}", SnapshotId::random().to_string()).parse().ok();
-    let labels = [(COPY_LABEL.to_owned(), clone.to_string())].into();
-    SnapshotLabel { name, labels, ..SnapshotLabel::default() }
+/// How a copying clone gets the snapshot that it reads.
+pub(super) enum Basis {
+    Take(SnapshotLabel),
+    /// Another copy reads the snapshot, so its view exists.
+    Use(Snapshot),
+    /// The snapshot needs a view. If none could be made, the clone's clients would wait.
+    CheckView(Snapshot),
+}
+
+pub(super) fn basis_of_copy(
+    catalogue: &Catalogue,
+    given: Option<Snapshot>,
+    clone: &VolumeName,
+) -> Basis {
+    match given {
+        Some(snapshot) if catalogue.copied_view(snapshot.id).is_some() => Basis::Use(snapshot),
+        Some(snapshot) => Basis::CheckView(snapshot),
+        None => {
+            let name = format!("clone-{:.8}", SnapshotId::random().to_string()).parse().ok();
+            let labels = [(COPY_LABEL.to_owned(), clone.to_string())].into();
+            Basis::Take(SnapshotLabel { name, labels, ..SnapshotLabel::default() })
+        }
+    }
 }
 
 /// The room that a copying clone needs, which the rehearsal of `request` has described as `new`.
