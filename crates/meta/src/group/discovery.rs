@@ -7,7 +7,7 @@ use super::inner::GroupInner;
 use super::message::{Discovery, GroupRequest, GroupResponse};
 use super::network::NetworkContext;
 use super::single_instance::STARTUP_PROBE_TIMEOUT;
-use holdfast_types::NodeId;
+use holdfast_types::{ClusterId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,11 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// A recovered group probes for a newer incarnation once in this many passes.
 const INCARNATION_PROBE_PASSES: u32 = 20;
 
+/// One address for each node.
+pub(super) type Addresses = BTreeMap<NodeId, String>;
+/// An address, and the response of the node there.
+type Answer = (String, Discovery);
+
 /// The state that is kept between discovery passes.
 #[derive(Default)]
 struct DiscoveryState {
@@ -36,6 +41,42 @@ struct DiscoveryState {
     hints: BTreeSet<String>,
     /// Since when the quorum has been missing, and when that was last logged.
     missed: Option<(Instant, Option<Instant>)>,
+}
+
+/// What one round of probes shows about the members' addresses.
+#[derive(Default)]
+struct Sightings {
+    /// The address at which each other node of the cluster has answered.
+    others: Addresses,
+    /// The addresses that the membership and other nodes have for this node. A duplicate may run there.
+    elsewhere: BTreeSet<String>,
+    /// See [`DiscoveryState::hints`].
+    hints: BTreeSet<String>,
+    /// An error for each address at which a node outside the cluster has answered.
+    strangers: Vec<String>,
+}
+
+impl Sightings {
+    fn of(me: NodeId, cluster: Option<ClusterId>, members: &Addresses, found: &[Answer]) -> Self {
+        let mut seen = Self::default();
+        seen.elsewhere.extend(members.get(&me).cloned());
+        for (at, found) in found {
+            let node = found.node;
+            if found.cluster != cluster {
+                seen.strangers.push(format!("{at}: node {node} does not belong to this cluster"));
+            } else if node == me {
+                seen.elsewhere.insert(at.clone());
+            } else {
+                seen.elsewhere.extend(found.members.get(&me).cloned());
+                seen.hints.extend(found.members.values().cloned());
+                // A node that still answers at its listed address has not moved.
+                if members.get(&node) == Some(at) || !seen.others.contains_key(&node) {
+                    seen.others.insert(node, at.clone());
+                }
+            }
+        }
+        seen
+    }
 }
 
 impl GroupInner {
@@ -100,39 +141,23 @@ impl GroupInner {
         let all = self.contacts().into_iter().chain(hints).chain(known).chain(listed);
         let mut asked = BTreeSet::from([here.clone(), String::new()]);
         let all = all.filter(|at| asked.insert(at.clone())).take(ASKED_MAX).collect();
-        let (found, silent) = self.shared.discover(all, within).await;
+        let (found, mut failures) = self.shared.discover(all, within).await;
 
-        let mut others: BTreeMap<NodeId, String> = BTreeMap::new();
-        // Collect the addresses that the membership and other nodes have for this node.
-        let mut elsewhere: BTreeSet<&String> = members.get(&me).into_iter().collect();
-        let mut failures = silent;
-        for (at, found) in &found {
-            if found.cluster != *self.shared.cluster.borrow() {
-                failures.push(format!("{at}: node {} does not belong to this cluster", found.node));
-            } else if found.node == me {
-                elsewhere.insert(at);
-            } else {
-                elsewhere.extend(found.members.get(&me));
-                search.hints.extend(found.members.values().cloned());
-                // A node that still answers at its listed address has not moved.
-                let listed = members.get(&found.node) == Some(at);
-                if listed || !others.contains_key(&found.node) {
-                    others.insert(found.node, at.clone());
-                }
-            }
-        }
+        let seen = Sightings::of(me, *self.shared.cluster.borrow(), &members, &found);
+        search.hints = seen.hints;
+        failures.extend(seen.strangers);
         // Skip addresses that have just failed to answer, to avoid a second timeout.
         let may_answer = |at: &&String| !asked.contains(*at) || found.iter().any(|it| it.0 == **at);
-        for at in elsewhere.into_iter().filter(|at| *at != here).filter(may_answer) {
+        for at in seen.elsewhere.iter().filter(|at| *at != here).filter(may_answer) {
             if self.yields_to(at).await {
                 return;
             }
         }
-        for (id, at) in &others {
+        for (id, at) in &seen.others {
             self.record_address(*id, at);
         }
-        self.log_missing_quorum(search, &voters, &others, &failures);
-        let cause = match self.announce(others, &mut failures).await {
+        self.log_missing_quorum(search, &voters, &seen.others, &failures);
+        let cause = match self.announce(seen.others, &mut failures).await {
             true => format!(
                 "the leader has admitted this node, but has not reached it at {here}; check \
                  --advertise and the firewall"
@@ -155,7 +180,7 @@ impl GroupInner {
 
     /// Announces this node's address. The leader updates the membership, and until there is a
     /// leader, the other nodes use it as an override. Returns whether a leader has accepted it.
-    async fn announce(&self, others: BTreeMap<NodeId, String>, failures: &mut Vec<String>) -> bool {
+    async fn announce(&self, others: Addresses, failures: &mut Vec<String>) -> bool {
         let here = &self.shared.config.advertise;
         let join = || GroupRequest::Join { address: here.clone() };
         let mut asked = self.shared.ask_each(others.clone(), join, PROBE_TIMEOUT);
@@ -188,7 +213,7 @@ impl GroupInner {
         &self,
         search: &mut DiscoveryState,
         voters: &BTreeSet<NodeId>,
-        others: &BTreeMap<NodeId, String>,
+        others: &Addresses,
         failures: &[String],
     ) {
         let there = |id: &&NodeId| **id == self.me() || others.contains_key(id);
@@ -235,5 +260,45 @@ impl NetworkContext {
             }
         }
         (found, silent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_are_sorted_into_members_duplicates_and_strangers() {
+        let (id, cluster) = (NodeId::from_u128, |n| Some(ClusterId::from_u128(n)));
+        let addresses = |all: &[(u128, &str)]| -> BTreeMap<_, _> {
+            all.iter().map(|&(node, at)| (id(node), at.to_owned())).collect()
+        };
+        let found = [
+            ("alias", 2, 1),
+            ("b", 2, 1),
+            ("alias2", 2, 1),
+            ("new", 3, 1),
+            ("clone", 1, 1),
+            ("c", 4, 2),
+        ];
+        let found = found.map(|(at, node, of)| {
+            let (members, incarnation) = (addresses(&[(1, "old")]), Incarnation::FIRST);
+            (
+                at.to_owned(),
+                Discovery {
+                    node: id(node),
+                    cluster: cluster(of),
+                    members,
+                    founding: None,
+                    incarnation,
+                },
+            )
+        });
+        let seen =
+            Sightings::of(id(1), cluster(1), &addresses(&[(1, "a"), (2, "b"), (3, "c")]), &found);
+        assert_eq!(seen.others, addresses(&[(2, "b"), (3, "new")]));
+        assert_eq!(Vec::from_iter(seen.elsewhere), ["a", "clone", "old"]);
+        assert_eq!(Vec::from_iter(seen.hints), ["old"]);
+        assert_eq!(seen.strangers.len(), 1);
     }
 }

@@ -8,7 +8,7 @@ use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse, NodeAddress};
 use super::observer::RESPONSE_MAX;
 use crate::raft::{Entry, LogId, Types, Vote};
-use crate::{CatalogueExport, FeatureLevel};
+use crate::{Catalogue, CatalogueExport, FeatureLevel};
 use holdfast_io::crashsafe;
 use holdfast_types::NodeId;
 use openraft::raft::AppendEntriesRequest;
@@ -20,6 +20,21 @@ use tokio::time::{Instant, sleep};
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two attempts to compare the logs.
 const COMPARE_RETRY: Duration = Duration::from_millis(200);
+
+/// Whether `theirs` differs from this node's entry `last`, which is `mine` if the log still holds it.
+/// Equal ids prove nothing, because restored voters can repeat a term.
+fn is_other_entry(theirs: &Entry, last: LogId, mine: Option<&Entry>) -> bool {
+    let request_of = |entry: &Entry| match &entry.payload {
+        EntryPayload::Normal(proposal) => Some(proposal.request),
+        EntryPayload::Blank | EntryPayload::Membership(_) => None,
+    };
+    theirs.log_id != last || mine.is_some_and(|mine| request_of(mine) != request_of(theirs))
+}
+
+/// Only a node itself raises its log bound, so a lower one shows that entries were lost.
+fn has_bound_fallen(node: NodeId, before: &Catalogue, now: &Catalogue) -> bool {
+    now.node(node).is_some() && now.log_bound(node) < before.log_bound(node)
+}
 
 impl GroupInner {
     /// Compares a member's log with the leader's at its start, and whenever it has been out of touch.
@@ -90,24 +105,17 @@ impl GroupInner {
                 let theirs: Entry = entries.into_iter().next()?.into();
                 let mine =
                     self.log.clone().try_get_log_entries(last.index..=last.index).await.ok()?;
-                let request_of = |entry: &Entry| match &entry.payload {
-                    EntryPayload::Normal(proposal) => Some(proposal.request),
-                    EntryPayload::Blank | EntryPayload::Membership(_) => None,
-                };
-                let differs = |mine: &Entry| request_of(mine) != request_of(&theirs);
-                Some(theirs.log_id != last || mine.first().is_some_and(differs))
+                Some(is_other_entry(&theirs, last, mine.first()))
             }
             GroupResponse::Compacted { vote } if Vote::from(vote).leader_id < last.leader_id => {
                 Some(true)
             }
             // A snapshot replaces this node's state.
             GroupResponse::Compacted { .. } if self.shared.config.is_compute => Some(false),
-            // Only this node raises its bound, so a lower one shows that entries were lost.
             GroupResponse::Compacted { .. } => {
-                self.wait_applied(committed, Instant::now() + RESPONSE_MAX).await.then(|| {
-                    let (me, now) = (self.me(), self.catalogue.borrow());
-                    now.node(me).is_some() && now.log_bound(me) < own.catalogue().log_bound(me)
-                })
+                let is_current = self.wait_applied(committed, Instant::now() + RESPONSE_MAX).await;
+                let before = own.catalogue();
+                is_current.then(|| has_bound_fallen(self.me(), before, &self.catalogue.borrow()))
             }
             _ => None,
         }

@@ -4,10 +4,10 @@ use super::bootstrap::{InitialMembership, InitialVoter, Promises};
 use super::inner::GroupInner;
 use super::manager::voters_wanted;
 use super::message::{Discovery, GroupRequest, GroupResponse};
-use super::{BootstrapMode, Incarnation, MetaError, RETRY};
+use super::{BootstrapMode, Incarnation, MetaConfig, MetaError, RETRY};
 use crate::raft::RaftId;
-use crate::store::key;
-use holdfast_types::ClusterId;
+use crate::store::{StoreId, key};
+use holdfast_types::{ClusterId, NodeId};
 use openraft::BasicNode;
 use openraft::error::{InitializeError, RaftError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +31,9 @@ const PAUSE_MS: u64 = 150;
 const LOG_EVERY: u32 = 50;
 /// The most errors in one cause, which is enough for five voters.
 const FAILURES_SHOWN: usize = 5;
+const METADATA_LOST: &str = "this node holds volumes of a cluster but has lost its metadata, and is \
+    waiting for that cluster; if no node still has the metadata, recover it on one node (holdfast \
+    cluster recover)";
 
 /// The phase in which a Paxos round found too few seeds.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +47,78 @@ enum NoQuorum {
 /// Appends the first errors of the addresses that were tried to a cause.
 pub(super) fn with_failures(cause: &str, failures: &[String]) -> String {
     failures.iter().take(FAILURES_SHOWN).fold(cause.to_owned(), |text, it| text + "; " + it)
+}
+
+/// What a node does after a round of probes in which no seed has led it to a cluster.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    /// The node must not form a cluster, and has no other seed to ask.
+    GiveUp,
+    /// The node holds volumes, so it waits for the cluster that they belong to.
+    AwaitOwnCluster,
+    /// The node repeats the probes with this seed list.
+    UseSeeds(Vec<String>),
+    /// The node may not propose a cluster, for this reason.
+    Wait(String),
+    Propose,
+}
+
+/// `is_seed` says whether one of `seeds` is this node, under any name. `silent` has the errors of
+/// the seeds that did not answer.
+fn next_step(config: &MetaConfig, seeds: &[String], is_seed: bool, silent: &[String]) -> Step {
+    let here = &config.advertise;
+    match config.bootstrap_mode {
+        _ if config.only_joins && seeds.iter().all(|seed| seed == here) => Step::GiveUp,
+        _ if config.only_joins => Step::AwaitOwnCluster,
+        BootstrapMode::Alone if seeds != [here.as_str()] => Step::UseSeeds(vec![here.clone()]),
+        // All seeds answer and none is this node, so its list names only the others, and it adds
+        // itself. If the others do the same, all lists now match. Otherwise they reject its list,
+        // and admit it once they have formed a cluster.
+        BootstrapMode::Together if !is_seed && silent.is_empty() => {
+            let mut seeds = [seeds, std::slice::from_ref(here)].concat();
+            seeds.sort();
+            Step::UseSeeds(seeds)
+        }
+        BootstrapMode::Never => {
+            let cause = "this node does not form a cluster itself, and is waiting for a seed \
+                 that belongs to one";
+            Step::Wait(with_failures(cause, silent))
+        }
+        _ if is_seed => Step::Propose,
+        _ => Step::Wait(format!(
+            "this node is not one of its own seeds, and some seeds do not answer: {}",
+            silent.join("; ")
+        )),
+    }
+}
+
+/// How a node enters the cluster that a peer belongs to.
+#[derive(Debug, PartialEq, Eq)]
+enum Joining {
+    /// The node stores the initial membership, and starts as a voter if that lists it.
+    Adopt(InitialMembership),
+    /// The node is new to the cluster, and the peer does not know the initial membership.
+    Bind,
+    /// The peer cannot tell whether this node is a founder.
+    AskAnother,
+    /// The node has lost its store, so under its old id it could vote twice.
+    LostState,
+}
+
+/// `found` is the answer of a peer that has a cluster, and `store_id` identifies this node's store.
+fn joining(me: NodeId, store_id: StoreId, found: Discovery) -> Joining {
+    let is_member = found.members.contains_key(&me);
+    let Some(founding) = found.founding.filter(|it| Some(it.cluster) == found.cluster) else {
+        return if is_member { Joining::AskAnother } else { Joining::Bind };
+    };
+    match founding.voters.get(&me) {
+        // This node promised, but never learned that the value was chosen.
+        Some(founder) if founder.store_id == store_id => Joining::Adopt(founding),
+        None if !is_member => Joining::Adopt(founding),
+        // A member that joined later has lost its store too, since a node binds its store to the
+        // cluster before it asks to join.
+        _ => Joining::LostState,
+    }
 }
 
 impl GroupInner {
@@ -112,55 +187,34 @@ impl GroupInner {
             if self.shared.cluster.borrow().is_some() {
                 break;
             }
-            if self.shared.config.only_joins {
-                if seeds.iter().all(|seed| *seed == here) {
-                    return Err(MetaError::Forgotten);
+            let (all, mut pause_ms) = (started.elapsed() < GATHER, PAUSE_MS);
+            let cause = match next_step(&self.shared.config, &seeds, is_seed, &silent) {
+                Step::GiveUp => return Err(MetaError::Forgotten),
+                Step::AwaitOwnCluster => {
+                    if attempts.is_multiple_of(LOG_EVERY) {
+                        tracing::warn!(?seeds, "{METADATA_LOST}");
+                    }
+                    *self.obstacle.lock() = Some(with_failures(METADATA_LOST, &silent));
+                    attempts += 1;
+                    if self.pause(PAUSE_MS).await {
+                        return Err(MetaError::Stopped("it was shut down".to_owned()));
+                    }
+                    continue;
                 }
-                let cause = "this node holds volumes of a cluster but has lost its metadata, and is \
-                     waiting for that cluster; if no node still has the metadata, recover it \
-                     on one node (holdfast cluster recover)";
-                if attempts.is_multiple_of(LOG_EVERY) {
-                    tracing::warn!(?seeds, "{cause}");
+                Step::UseSeeds(new) => {
+                    seeds = new;
+                    self.bootstrap.lock().await.seeds = Some(seeds.clone());
+                    continue;
                 }
-                *self.obstacle.lock() = Some(with_failures(cause, &silent));
-                attempts += 1;
-                if self.pause(PAUSE_MS).await {
-                    return Err(MetaError::Stopped("it was shut down".to_owned()));
+                Step::Wait(cause) => Some(cause),
+                Step::Propose if self.is_free_to_propose().await => {
+                    self.try_bootstrap(&seeds, all).await?.err().map(|cause| cause.to_string())
                 }
-                continue;
-            }
-            let forms = self.shared.config.bootstrap_mode;
-            if forms == BootstrapMode::Alone && seeds != [here.as_str()] {
-                seeds = vec![here.clone()];
-                self.bootstrap.lock().await.seeds = Some(seeds.clone());
-                continue;
-            }
-            if forms == BootstrapMode::Together && !is_seed && silent.is_empty() {
-                // All seeds answer and none is this node, so its list names only the others, and it
-                // adds itself. If the others do the same, all lists now match. Otherwise they
-                // reject its list, and admit it once they have formed a cluster.
-                seeds.push(here.clone());
-                seeds.sort();
-                self.bootstrap.lock().await.seeds = Some(seeds.clone());
-                continue;
-            }
-            let all = started.elapsed() < GATHER;
-            let mut pause_ms = PAUSE_MS;
-            let cause = if forms == BootstrapMode::Never {
-                let cause = "this node does not form a cluster itself, and is waiting for a seed \
-                     that belongs to one";
-                Some(with_failures(cause, &silent))
-            } else if !is_seed {
-                Some(format!(
-                    "this node is not one of its own seeds, and some seeds do not answer: {}",
-                    silent.join("; ")
-                ))
-            } else if self.is_free_to_propose().await {
-                self.try_bootstrap(&seeds, all).await?.err().map(|cause| cause.to_string())
-            } else {
-                // Another node is proposing, and waits for this one to learn the result.
-                pause_ms = POLL_MS;
-                None
+                Step::Propose => {
+                    // Another node is proposing, and waits for this one to learn the result.
+                    pause_ms = POLL_MS;
+                    None
+                }
             };
             // Nothing is logged at first, while nodes that start together find each other.
             if let Some(cause) = cause.filter(|_| !all) {
@@ -212,27 +266,12 @@ impl GroupInner {
             return Ok(());
         }
         self.add_contacts(found.members.values().cloned());
-        let me = self.me();
-        let lost = Err(MetaError::LostState { node: me, cluster });
-        let is_member = found.members.contains_key(&me);
-        match found.founding {
-            Some(founding) if founding.cluster == cluster => {
-                match founding.voters.get(&me) {
-                    // This node promised, but never learned that the value was chosen.
-                    Some(founder) if founder.store_id == self.store.store_id() => {
-                        self.adopt(founding, found.incarnation).await
-                    }
-                    // This node has lost its store, so under its old id it could vote twice. That
-                    // includes a member that joined later, since a node binds its store to the
-                    // cluster before it asks to join.
-                    Some(_) => lost,
-                    None if is_member => lost,
-                    None => self.adopt(founding, found.incarnation).await,
-                }
-            }
-            // This peer cannot tell whether this node is a founder, so another one is asked.
-            _ if is_member => Ok(()),
-            _ => self.bind_to_cluster(cluster, found.incarnation).await,
+        let (node, incarnation) = (self.me(), found.incarnation);
+        match joining(node, self.store.store_id(), found) {
+            Joining::Adopt(founding) => self.adopt(founding, incarnation).await,
+            Joining::Bind => self.bind_to_cluster(cluster, incarnation).await,
+            Joining::AskAnother => Ok(()),
+            Joining::LostState => Err(MetaError::LostState { node, cluster }),
         }
     }
 
@@ -361,5 +400,78 @@ impl GroupInner {
         *self.obstacle.lock() = None;
         drop(bootstrap);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config() -> MetaConfig {
+        MetaConfig {
+            dir: "meta".into(),
+            node: NodeId::from_u128(1),
+            has_new_id: false,
+            advertise: "b".to_owned(),
+            seeds: Vec::new(),
+            heartbeat_ms: 150,
+            election_ms: (600, 1200),
+            voters: None,
+            replace_after_ms: u64::MAX,
+            only_joins: false,
+            bootstrap_mode: BootstrapMode::Together,
+            level_policy: crate::LevelPolicy::Auto,
+            is_compute: false,
+            forget_after_ms: u64::MAX,
+        }
+    }
+
+    #[test]
+    fn only_a_seed_that_may_form_a_cluster_proposes_one() {
+        use BootstrapMode::{Alone, Never, Together};
+        let list = |names: &str| Vec::from_iter(names.chars().map(String::from));
+        let wait = || Step::Wait(String::new());
+        // The columns are the mode, `only_joins`, the seeds and the silent seeds. This node is b.
+        for (bootstrap_mode, only_joins, seeds, silent, expected) in [
+            (Together, false, "abc", "a", Step::Propose),
+            (Together, false, "ac", "", Step::UseSeeds(list("abc"))),
+            (Together, false, "ac", "a", wait()),
+            (Alone, false, "ab", "", Step::UseSeeds(list("b"))),
+            (Alone, false, "b", "", Step::Propose),
+            (Never, false, "ab", "", wait()),
+            (Together, true, "b", "", Step::GiveUp),
+            (Alone, true, "ab", "", Step::AwaitOwnCluster),
+        ] {
+            let config = MetaConfig { bootstrap_mode, only_joins, ..config() };
+            let step = next_step(&config, &list(seeds), seeds.contains('b'), &list(silent));
+            let step = if matches!(step, Step::Wait(_)) { wait() } else { step };
+            assert_eq!(step, expected, "{bootstrap_mode:?} {only_joins} {seeds} {silent}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_has_lost_its_store_does_not_join_under_its_old_id() {
+        let (me, cluster) = (NodeId::from_u128(1), ClusterId::from_u128(1));
+        let founded_by = |node, store| {
+            let voter = InitialVoter { address: String::new(), store_id: StoreId(store) };
+            InitialMembership { cluster, voters: [(NodeId::from_u128(node), voter)].into() }
+        };
+        for (founding, is_member, expected) in [
+            (Some(founded_by(1, 7)), true, Joining::Adopt(founded_by(1, 7))),
+            (Some(founded_by(1, 8)), false, Joining::LostState),
+            (Some(founded_by(2, 7)), true, Joining::LostState),
+            (Some(founded_by(2, 7)), false, Joining::Adopt(founded_by(2, 7))),
+            (None, true, Joining::AskAnother),
+            (None, false, Joining::Bind),
+        ] {
+            let found = Discovery {
+                node: NodeId::from_u128(2),
+                cluster: Some(cluster),
+                members: is_member.then(|| (me, String::new())).into_iter().collect(),
+                founding,
+                incarnation: Incarnation::FIRST,
+            };
+            assert_eq!(joining(me, StoreId(7), found.clone()), expected, "{found:?}");
+        }
     }
 }

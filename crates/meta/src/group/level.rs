@@ -32,8 +32,6 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The size limit for the sets of node ids that peers can add to. It equals the cluster's node
 /// limit.
 const REMEMBERED_MAX: usize = 1024;
-/// The entry in a survey of a node whose policy counts, and whose release does not.
-const HOLDING: Support = Support { level: FeatureLevel::NEWEST, policy: LevelPolicy::Manual };
 
 /// A peer whose release does not support the cluster's feature level.
 #[derive(Debug, thiserror::Error)]
@@ -153,8 +151,7 @@ impl GroupInner {
             manual.contains(&node.id) && node.is_restricted()
                 || node.configured_tags.iter().any(|tag| tag.as_str() == MANUAL_LEVEL_TAG)
         };
-        let holders = catalogue.all_nodes().filter(|it| it.is_compute).filter(holds);
-        Survey(holders.map(|it| (it.id, (it.name.clone(), Some(HOLDING)))).collect())
+        Survey::holding(catalogue.all_nodes().filter(|it| it.is_compute).filter(holds))
     }
 
     /// Answers [`GroupRequest::Holders`].
@@ -193,20 +190,16 @@ impl GroupInner {
     /// Finds out which level the nodes support, and which of them have the manual policy.
     async fn survey(&self) -> Survey {
         let mut survey = self.survey_counted().await;
-        for (node, (name, holding)) in self.holders().0 {
-            let (_, support) = survey.0.entry(node).or_insert((name, holding));
-            *support = support.map(|it| Support { policy: LevelPolicy::Manual, ..it });
-        }
+        survey.add_holders(self.holders());
         // Earlier releases declare no tag. There can be hundreds of idle nodes, so they are asked
         // only if nothing else keeps the level from rising.
         if survey.blockers(self.next_level(), |_, _| false).is_empty() {
             let catalogue = self.catalogue.borrow().clone();
             let idle = || catalogue.nodes().filter(|it| catalogue.is_idle(it));
             let answers = self.probe_all(idle().map(|it| (it.id, it.peer.clone())).collect()).await;
-            let holds =
-                |it: &&Node| answers.get(&it.id).is_some_and(|it| it.policy == HOLDING.policy);
-            let holders = idle().filter(holds);
-            survey.0.extend(holders.map(|it| (it.id, (it.name.clone(), Some(HOLDING)))));
+            let is_manual =
+                |id| answers.get(&id).is_some_and(|it| it.policy == LevelPolicy::Manual);
+            survey.0.extend(Survey::holding(idle().filter(|it| is_manual(it.id))).0);
         }
         survey
     }

@@ -115,6 +115,18 @@ impl MembershipView {
         (!gone.is_empty()).then_some(MembershipChange::Drop(gone))
     }
 
+    /// Whether the next change would differ without the learners. Only then are they worth a probe.
+    fn depends_on_learners(&self) -> bool {
+        self.next() != Self { promotable: BTreeSet::new(), ..self.clone() }.next()
+    }
+
+    /// The voters at whose address a promotable learner is listed.
+    fn displaced_voters(&self) -> Vec<NodeId> {
+        let at = |id: &NodeId| self.addresses.get(id);
+        let is_taken = |voter: &NodeId| self.promotable.iter().any(|id| at(id) == at(voter));
+        self.voters.iter().copied().filter(is_taken).collect()
+    }
+
     /// The voters after one lost voter is replaced, or just removed if enough remain. Majorities of
     /// both the old and the new voters must respond, because the change needs both.
     fn without_lost_voter(&self) -> Option<BTreeSet<NodeId>> {
@@ -179,7 +191,10 @@ impl GroupInner {
     }
 
     async fn change_group(&self, silences: &SilenceTracker, tuning: Tuning) {
-        let view = self.view(silences, tuning).await;
+        let mut view = self.view(silences, tuning);
+        if view.depends_on_learners() {
+            self.probe_learners(&mut view).await;
+        }
         let Some(change) = view.next() else { return };
         tracing::info!(?change, voters = ?view.voters, "changing the membership of the metadata group");
         let ids = |ids: BTreeSet<NodeId>| ids.into_iter().map(RaftId).collect();
@@ -200,9 +215,9 @@ impl GroupInner {
         }
     }
 
-    async fn view(&self, silences: &SilenceTracker, tuning: Tuning) -> MembershipView {
+    /// The view from this node's own state. It assumes that every learner would answer a probe.
+    fn view(&self, silences: &SilenceTracker, tuning: Tuning) -> MembershipView {
         let config = &self.shared.config;
-        let mut close = Vec::new();
         let mut view = MembershipView {
             addresses: self.members(),
             // A member counts as silent after the maximum election timeout.
@@ -219,46 +234,39 @@ impl GroupInner {
         for (id, matched) in metrics.replication.iter().flatten() {
             let near = matched.is_some_and(|at| at.index + CLOSE_ENTRIES >= last);
             if near && !view.voters.contains(&id.0) && !view.silent.contains(&id.0) {
-                close.push(id.0);
+                view.promotable.insert(id.0);
             }
         }
         // A node may still be rejected, or fail to format a disk, until it has registered. As a voter it
         // would then count against the quorum, and no command could remove it.
         let mut eligible: BTreeSet<NodeId> = view.addresses.keys().copied().collect();
-        {
-            let catalogue = self.catalogue.borrow();
-            let members = view.addresses.keys();
-            view.removed = members.filter(|id| catalogue.was_removed(**id)).copied().collect();
-            view.abandoned = silences.of(ABANDONED_AFTER);
-            view.abandoned.retain(|id| catalogue.node(*id).is_none());
-            if tuning.awaits_registration {
-                eligible.retain(|id| catalogue.node(*id).is_some_and(|node| !node.is_compute));
-            }
+        let catalogue = self.catalogue.borrow();
+        let members = view.addresses.keys();
+        view.removed = members.filter(|id| catalogue.was_removed(**id)).copied().collect();
+        view.abandoned = silences.of(ABANDONED_AFTER);
+        view.abandoned.retain(|id| catalogue.node(*id).is_none());
+        if tuning.awaits_registration {
+            eligible.retain(|id| catalogue.node(*id).is_some_and(|node| !node.is_compute));
         }
-        close.retain(|id| eligible.contains(id));
+        view.promotable.retain(|id| eligible.contains(id));
         let works = |id: &&NodeId| !view.removed.contains(id) && !view.lost.contains(id);
         view.target =
             voters_wanted(config.voters, eligible.union(&view.voters).filter(works).count());
-        // Skip the probes if no learner would be promoted anyway.
-        let wanted = MembershipView { promotable: close.iter().copied().collect(), ..view.clone() };
-        if wanted.next() == view.next() {
-            return view;
-        }
-        for id in close {
+        view
+    }
+
+    /// Keeps only the promotable learners that answer, and then probes the voters at their addresses.
+    async fn probe_learners(&self, view: &mut MembershipView) {
+        for id in std::mem::take(&mut view.promotable) {
             if self.answers(id, &view.addresses).await {
                 view.promotable.insert(id);
             }
         }
-        let taken = |voter: &&NodeId| {
-            let at = view.addresses.get(voter);
-            view.promotable.iter().any(|id| view.addresses.get(id) == at)
-        };
-        for voter in view.voters.iter().filter(taken).copied().collect::<Vec<_>>() {
+        for voter in view.displaced_voters() {
             if self.answers(voter, &view.addresses).await {
                 view.responsive.insert(voter);
             }
         }
-        view
     }
 
     /// Whether a member responds. Promoting an unresponsive one would only enlarge the quorum.

@@ -1,14 +1,16 @@
 //! The leader's record of which nodes are alive. No other node hears from an idle compute node, so
 //! the leader reports on such nodes, and forgets any that stay silent (ADR 0084).
 
+use super::discovery::Addresses;
 use super::handle::LEADER_TIMEOUT;
 use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse};
 use super::silence::SilenceTracker;
-use crate::{Command, ComputeChange, Node};
+use crate::{Catalogue, Command, ComputeChange, Node};
 use holdfast_types::NodeId;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The longest version that is recorded.
 const VERSION_BYTES_MAX: usize = 64;
@@ -25,6 +27,15 @@ pub struct Presence {
     pub silent_ms: u64,
     /// The release of a compute node that has polled this leader.
     pub version: Option<String>,
+}
+
+/// The idle compute nodes that one pass forgets, among those that have been `silent` for too long.
+fn overdue(catalogue: &Catalogue, silent: BTreeSet<NodeId>, members: Addresses) -> Vec<&Node> {
+    let silent = catalogue.all_nodes().filter(|it| silent.contains(&it.id));
+    // A Raft member is never forgotten, because a compute node that is becoming a storage node joins
+    // the group before it registers.
+    let idle = silent.filter(|it| catalogue.is_idle(it) && !members.contains_key(&it.id));
+    idle.take(FORGOTTEN_MAX).collect()
 }
 
 impl GroupInner {
@@ -49,15 +60,7 @@ impl GroupInner {
             }
         }
         let after = Duration::from_millis(self.shared.config.forget_after_ms).max(FORGET_AFTER_MIN);
-        // Never forget a Raft member. A compute node that is becoming a storage node joins the
-        // group before it registers.
-        let members = self.members();
-        let is_overdue = |node: &&Node| {
-            silences.lasting(node.id) >= after
-                && catalogue.is_idle(node)
-                && !members.contains_key(&node.id)
-        };
-        for node in Vec::from_iter(catalogue.all_nodes().filter(is_overdue).take(FORGOTTEN_MAX)) {
+        for node in overdue(&catalogue, silences.of(after), self.members()) {
             let forget = Command::Compute(ComputeChange::Forget(node.id));
             if let Err(error) = self.propose(forget, LEADER_TIMEOUT).await {
                 return tracing::debug!(%error, "cannot forget a compute node yet");

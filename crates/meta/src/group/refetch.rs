@@ -39,28 +39,18 @@ pub async fn refetch_store(
     contacts: Vec<String>,
     cluster: Option<ClusterId>,
 ) -> Result<(), RefetchError> {
-    let (node, dir, is_compute) = (config.node, config.dir.clone(), config.is_compute);
+    let (node, dir) = (config.node, config.dir.clone());
     let shared = Arc::new(NetworkContext::new(config, transport, None, Incarnation::FIRST));
-    let (mut found, silent) = shared.discover(contacts, ANSWER_MAX).await;
+    let (found, silent) = shared.discover(contacts, ANSWER_MAX).await;
     if let Some((at, _)) = found.iter().find(|(_, it)| it.node == node) {
         return Err(shared.duplicate_instance_error(at.clone()).into());
     }
-    let is_ours = |it: &Discovery| match cluster {
-        Some(_) => it.cluster == cluster,
-        None => is_compute || it.members.contains_key(&node),
-    };
-    found.retain(|(_, it)| is_ours(it));
-    let groups = found.iter().filter_map(|(_, it)| Some((it.incarnation, it.cluster?)));
-    let Some((incarnation, cluster)) = groups.max_by_key(|it| it.0) else {
+    let Some((incarnation, cluster, members)) = newest_group(&shared.config, cluster, found) else {
         let cause = format!("no node of its cluster answers: {}", silent.join("; "));
         return Err(RefetchError::Unavailable(cause));
     };
     shared.cluster.send_replace(Some(cluster));
     shared.switch_group(incarnation);
-    let mut members = BTreeMap::new();
-    members.extend(found.iter().flat_map(|(_, it)| it.members.clone()));
-    members.extend(found.into_iter().map(|(at, it)| (it.node, at)));
-    members.remove(&node);
 
     let Some((leader, at, index)) = commit_entry(&shared, cluster, members).await else {
         return Err(RefetchError::Unavailable("the other voters have no quorum".to_owned()));
@@ -75,6 +65,26 @@ pub async fn refetch_store(
     };
     let installed = tokio::task::spawn_blocking(install).await;
     Ok(installed.map_err(|error| MetaError::Stopped(error.to_string()))??)
+}
+
+/// The newest incarnation of this node's cluster that was `found`, and the other members' addresses.
+fn newest_group(
+    config: &MetaConfig,
+    cluster: Option<ClusterId>,
+    mut found: Vec<(String, Discovery)>,
+) -> Option<(Incarnation, ClusterId, BTreeMap<NodeId, String>)> {
+    let is_ours = |it: &Discovery| match cluster {
+        Some(_) => it.cluster == cluster,
+        None => config.is_compute || it.members.contains_key(&config.node),
+    };
+    found.retain(|(_, it)| is_ours(it));
+    let groups = found.iter().filter_map(|(_, it)| Some((it.incarnation, it.cluster?)));
+    let (incarnation, cluster) = groups.max_by_key(|it| it.0)?;
+    let mut members = BTreeMap::new();
+    members.extend(found.iter().flat_map(|(_, it)| it.members.clone()));
+    members.extend(found.into_iter().map(|(at, it)| (it.node, at)));
+    members.remove(&config.node);
+    Some((incarnation, cluster, members))
 }
 
 /// Commits an entry that changes nothing. Returns the leader, its address and the entry's index.

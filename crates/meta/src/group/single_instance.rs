@@ -132,22 +132,44 @@ impl GroupInner {
     }
 
     /// Whether this process must stop because a duplicate runs at `at`. Duplicates that start
-    /// simultaneously can miss each other at startup. The one that is an active member stays.
+    /// simultaneously can miss each other at startup.
     pub(crate) async fn yields_to(&self, at: &str) -> bool {
-        let answer =
-            self.shared.ask(Some(self.me()), at, GroupRequest::Process, PROBE_TIMEOUT).await;
-        let (process, counts) = match answer {
+        let asked = self.shared.ask(Some(self.me()), at, GroupRequest::Process, PROBE_TIMEOUT);
+        let other = match asked.await {
             Ok(GroupResponse::Process { process, counts }) => (process, counts),
             // A duplicate that runs an earlier release never yields, so give it precedence.
             Err(error) if error.is_not_understood() => (0, true),
             _ => return false,
         };
-        let (mine, is_active) = (self.shared.process, self.is_active_member());
-        let stays = process == mine || (is_active, process) > (counts, mine);
-        if !stays && self.shared.first.send_replace(Some(at.to_owned())).is_none() {
+        let yields = must_yield((self.shared.process, self.is_active_member()), other);
+        if yields && self.shared.first.send_replace(Some(at.to_owned())).is_none() {
             let raft = self.raft.clone();
             tokio::spawn(async move { raft.shutdown().await });
         }
-        !stays
+        yields
+    }
+}
+
+/// Whether this process must stop for the other one. Each is given by its id, and by whether it is an
+/// active member. An active member stays, and the lower id breaks a tie, so that both agree.
+fn must_yield((own, is_active): (u128, bool), (other, is_other_active): (u128, bool)) -> bool {
+    other != own && (is_other_active, own) > (is_active, other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exactly_one_of_two_duplicates_yields() {
+        for (stays, yields) in
+            [((2, true), (1, false)), ((1, true), (2, true)), ((1, false), (2, false))]
+        {
+            assert!(
+                must_yield(yields, stays) && !must_yield(stays, yields),
+                "{stays:?} {yields:?}"
+            );
+        }
+        assert!(!must_yield((1, false), (1, true)), "a process has reached itself");
     }
 }

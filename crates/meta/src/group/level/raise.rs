@@ -26,6 +26,19 @@ pub(crate) enum Trigger {
     Operator { without: BTreeSet<NodeId> },
 }
 
+impl Trigger {
+    /// Whether the level may rise although `node` blocks it. The `founders` have connected with the
+    /// newest level while the cluster was being formed.
+    fn waives(&self, node: NodeId, reason: BlockReason, founders: &BTreeSet<NodeId>) -> bool {
+        match (self, reason) {
+            (Self::Timer, _) | (_, BlockReason::Older(_)) => false,
+            (_, BlockReason::Manual) => true,
+            (Self::Operator { without }, BlockReason::Unreachable) => without.contains(&node),
+            (Self::Formation, BlockReason::Unreachable) => founders.contains(&node),
+        }
+    }
+}
+
 impl GroupInner {
     /// Runs on every node until the group stops.
     pub(crate) async fn run_level_controller(self: Arc<Self>) {
@@ -108,16 +121,8 @@ impl GroupInner {
     pub(crate) async fn check_raise(&self, trigger: &Trigger) -> Result<Survey, LevelBlocked> {
         let survey = self.survey().await;
         let current = self.feature_level();
-        let is_waived = |node, reason| match (trigger, reason) {
-            (Trigger::Timer, _) | (_, BlockReason::Older(_)) => false,
-            (_, BlockReason::Manual) => true,
-            (Trigger::Operator { without }, BlockReason::Unreachable) => without.contains(&node),
-            (Trigger::Formation, BlockReason::Unreachable) => {
-                self.levels.founders.lock().contains(&node)
-            }
-        };
-        let needed = self.next_level();
-        let blockers = survey.blockers(needed, is_waived);
+        let (needed, founders) = (self.next_level(), self.levels.founders.lock().clone());
+        let blockers = survey.blockers(needed, |node, why| trigger.waives(node, why, &founders));
         match blockers.is_empty() || current >= FeatureLevel::NEWEST {
             true => Ok(survey),
             false => Err(LevelBlocked { needed, current, blockers }),

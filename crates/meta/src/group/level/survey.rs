@@ -1,6 +1,6 @@
 //! What each node supports, and which nodes keep the cluster from a level.
 
-use crate::FeatureLevel;
+use crate::{FeatureLevel, Node};
 use holdfast_types::NodeId;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
@@ -95,6 +95,20 @@ impl fmt::Display for LevelBlocked {
 pub(crate) struct Survey(pub(super) BTreeMap<NodeId, (String, Option<Support>)>);
 
 impl Survey {
+    /// The survey of nodes whose manual policy counts, and whose release does not.
+    pub(super) fn holding<'a>(nodes: impl Iterator<Item = &'a Node>) -> Self {
+        let holding = Support { level: FeatureLevel::NEWEST, policy: LevelPolicy::Manual };
+        Self(nodes.map(|it| (it.id, (it.name.clone(), Some(holding)))).collect())
+    }
+
+    /// Gives `holders` the manual policy. A node that was surveyed keeps its level, or stays unreachable.
+    pub(super) fn add_holders(&mut self, holders: Self) {
+        for (node, holder) in holders.0 {
+            let (_, support) = self.0.entry(node).or_insert(holder);
+            *support = support.map(|it| Support { policy: LevelPolicy::Manual, ..it });
+        }
+    }
+
     /// Returns the nodes that block an upgrade to `level`, except those for which `is_waived` is
     /// true.
     pub(super) fn blockers(
