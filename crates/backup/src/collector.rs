@@ -120,19 +120,9 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
         }
         previous = tree;
     }
-    let is_open = |pack: PackId| {
-        root.writers.iter().any(|writer| writer.attempt == pack.attempt)
-            && !active_in_process(Mutant::NeededPackCollected)
-    };
-    let dead_packs = packs.iter().filter(|(pack, _)| !live.contains(pack) && !is_open(*pack));
+    let dead_packs = packs.iter().filter(|(pack, _)| !needs_pack(&root, &live, *pack));
     let dead_packs = dead_packs.map(|(pack, bytes)| (repository.pack_name(*pack), *bytes));
-    // Also keep the objects after the last run. One may be a fence, which must stay in place to
-    // make a stale shipper's next write fail.
-    let is_needed = |number: u64| {
-        root.runs.last().is_some_and(|run| number >= run.start.next)
-            || root.runs.iter().any(|run| (run.start.next..run.head.next).contains(&number))
-    };
-    let dead_log = log.iter().filter(|(number, _)| !is_needed(*number));
+    let dead_log = log.iter().filter(|(number, _)| !needs_log_object(&root, *number));
     let dead_log = dead_log.map(|(number, bytes)| (repository.log_name(*number), *bytes));
     let (names, sizes): (Vec<_>, Vec<u64>) = dead_packs.chain(dead_log).unzip();
     let collected =
@@ -146,6 +136,19 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
     };
     repository.update(swept).await?;
     repository.prune_roots(collection.force).await.map(|()| collected)
+}
+
+/// Whether a pack is among the `live` ones that the trees of `root` reach, or its writer is still open.
+fn needs_pack(root: &Root, live: &BTreeSet<PackId>, pack: PackId) -> bool {
+    let is_open = || root.writers.iter().any(|writer| writer.attempt == pack.attempt);
+    live.contains(&pack) || is_open() && !active_in_process(Mutant::NeededPackCollected)
+}
+
+/// Whether a log object belongs to a run or follows the last one. An object after the last run may be
+/// a fence, which must stay in place to make a stale shipper's next write fail.
+fn needs_log_object(root: &Root, number: u64) -> bool {
+    root.runs.last().is_some_and(|run| number >= run.start.next)
+        || root.runs.iter().any(|run| (run.start.next..run.head.next).contains(&number))
 }
 
 /// Returns the runs with their starts moved up to their oldest base, deleted or not.

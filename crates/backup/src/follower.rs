@@ -47,6 +47,17 @@ pub trait Standby: Send + Sync {
     }
 }
 
+/// What a follower does once it has replayed as much of the log as it can.
+enum CatchUp {
+    /// The volume needs no change, and is in this state.
+    Stay(Held),
+    /// The log continues after a hole, and the standby has to wait for the next base.
+    AwaitBase,
+    /// The follower copies the slots that differ. Unless the held state `is_exact`, it has to find them
+    /// by comparing hashes.
+    Copy { is_exact: bool },
+}
+
 /// Follows a repository. After an error, any call can be repeated.
 pub struct Follower<'a> {
     repository: &'a Repository,
@@ -235,38 +246,18 @@ impl<'a> Follower<'a> {
         self.held.rebase(&goal);
         self.future_ms = timeline.future_ms(&latest);
         self.is_ahead = before.is_newer_than(&goal, timeline);
-        if self.held.is_newer_than(&goal, timeline) {
-            let lost = "the target has lost the state that the standby was copying; make a backup \
-                        in the other cluster, or promote the standby with --accept-data-loss";
-            return self.state().map(drop).ok_or_else(|| Error::NotRestorable(lost.to_owned()));
-        }
-        let open_run = timeline.runs.last().filter(|run| !run.closed && !is_final);
-        let is_at_goal =
-            self.held.position == goal.position && !goal.is_newer_than(&self.held, timeline);
-        let is_current = match (self.held.position, open_run) {
-            // If a backup is newer than the open run, wait for the log to catch up. Copy the backup
-            // once the run has been idle for 30 s.
-            (Position::Log { run, next }, Some(open)) if run == open.id => {
-                let now_ms = self.repository.target.host.now_ms();
-                let may_continue = now_ms.abs_diff(open.head.time_ms) <= 2 * ROOT_INTERVAL_MS;
-                next >= open.head.next
-                    && self.held.version.is_none_or(|(_, lsn)| lsn >= open.head.lsn)
-                    && (matches!(goal.position, Position::Log { .. }) || may_continue)
+        let now_ms = self.repository.target.host.now_ms();
+        let is_exact = match self.plan(timeline, goal, is_known, is_final, now_ms)? {
+            CatchUp::Stay(held) => {
+                self.held = held;
+                return Ok(());
             }
-            _ => is_at_goal && is_known,
-        };
-        if is_current && !self.is_partly_applied {
-            if is_at_goal {
+            CatchUp::AwaitBase => {
                 self.held = goal;
+                return timeline.problems().pop().map_or(Ok(()), Err);
             }
-            return Ok(());
-        }
-        // The log continues after a hole, and the standby has to wait for the next base.
-        let is_exact = is_known && !self.is_partly_applied;
-        if is_at_goal && is_exact && !is_final && !timeline.holes.is_empty() {
-            self.held = goal;
-            return timeline.problems().pop().map_or(Ok(()), Err);
-        }
+            CatchUp::Copy { is_exact } => is_exact,
+        };
         let held = if is_exact { self.image(timeline).await? } else { None };
         let image = Image::open(self.repository, latest.clone()).await?;
         self.standby.grow(latest.size_bytes).await?;
@@ -277,6 +268,44 @@ impl<'a> Follower<'a> {
         self.copy(&image, held.as_ref()).await?;
         (self.held, self.is_partly_applied) = (goal, false);
         self.store().await
+    }
+
+    /// Decides how the volume reaches `goal`, the newest state of `timeline`, once the log has been
+    /// replayed. `is_known` says whether the held position identifies the volume's contents.
+    fn plan(
+        &self,
+        timeline: &Timeline,
+        goal: Held,
+        is_known: bool,
+        is_final: bool,
+        now_ms: u64,
+    ) -> Result<CatchUp> {
+        if self.held.is_newer_than(&goal, timeline) {
+            let lost = "the target has lost the state that the standby was copying; make a backup \
+                        in the other cluster, or promote the standby with --accept-data-loss";
+            let stay = self.state().map(CatchUp::Stay);
+            return stay.ok_or_else(|| Error::NotRestorable(lost.to_owned()));
+        }
+        let open_run = timeline.runs.last().filter(|run| !run.closed && !is_final);
+        let is_at_goal =
+            self.held.position == goal.position && !goal.is_newer_than(&self.held, timeline);
+        let is_current = match (self.held.position, open_run) {
+            // If a backup is newer than the open run, wait for the log to catch up. Copy the backup
+            // once the run has been idle for 30 s.
+            (Position::Log { run, next }, Some(open)) if run == open.id => {
+                let may_continue = now_ms.abs_diff(open.head.time_ms) <= 2 * ROOT_INTERVAL_MS;
+                next >= open.head.next
+                    && self.held.version.is_none_or(|(_, lsn)| lsn >= open.head.lsn)
+                    && (matches!(goal.position, Position::Log { .. }) || may_continue)
+            }
+            _ => is_at_goal && is_known,
+        };
+        if is_current && !self.is_partly_applied {
+            return Ok(CatchUp::Stay(if is_at_goal { goal } else { self.held }));
+        }
+        let is_exact = is_known && !self.is_partly_applied;
+        let is_before_hole = is_at_goal && is_exact && !is_final && !timeline.holes.is_empty();
+        Ok(if is_before_hole { CatchUp::AwaitBase } else { CatchUp::Copy { is_exact } })
     }
 
     /// Returns the image of the volume's current state, if the repository still has that state.

@@ -3,7 +3,9 @@
 use crate::{Error, Share};
 use holdfast_api::{
     client::Client,
-    types::{AttachVolume, ChangeLabels, Expect, SHARE_STATE_LABEL, VolumeState, VolumeStatus},
+    types::{
+        AttachVolume, ChangeLabels, Expect, SHARE_STATE_LABEL, Status, VolumeState, VolumeStatus,
+    },
 };
 use std::time::{Duration, Instant};
 
@@ -93,15 +95,22 @@ async fn is_abandoned(
     if volume.clients.iter().any(|it| it.through.as_deref().or(engine) == Some(holder)) {
         return Ok(false);
     }
-    let status = client.status().await?;
+    Ok(match is_gone_by_status(volume, holder, &client.status().await?) {
+        Some(is_gone) => is_gone,
+        None => client.unreachable_for(holder).await?.is_some_and(|silence| silence >= gone_after),
+    })
+}
+
+/// Whether the server of a `holder` without a client is gone. Returns `None` if that depends on how
+/// long the node has been silent.
+fn is_gone_by_status(volume: &VolumeStatus, holder: &str, status: &Status) -> Option<bool> {
     if status.name == holder {
         // This node holds the volume but has no client, as after a restart. That shows that the
         // server is gone only once the volume is served, because clients cannot connect earlier.
-        return Ok(volume.state == VolumeState::Serving);
+        return Some(volume.state == VolumeState::Serving);
     }
     // Another machine's server may not have connected yet, so its node must be silent or removed.
-    Ok(status.nodes.iter().all(|node| node.name != holder)
-        || client.unreachable_for(holder).await?.is_some_and(|silence| silence >= gone_after))
+    status.nodes.iter().all(|node| node.name != holder).then_some(true)
 }
 
 fn yield_request(volume: &VolumeStatus) -> String {

@@ -115,6 +115,16 @@ pub(super) async fn run(
 /// A write whose outcome is not known: the run, the position after the object, and its summary.
 type Attempt = Option<(u64, Mark, Bytes)>;
 
+/// Where the next log object goes.
+enum Choice {
+    /// The object follows the head of this open run.
+    Continue(u64, Mark),
+    /// The object begins a new run.
+    Start,
+    /// The previous engine may still upload the missing changes.
+    AwaitHandover,
+}
+
 impl Uploader<'_> {
     async fn failed(&self, error: &Error) {
         self.shipment.state.lock().upload_error = Some(error.to_string());
@@ -180,6 +190,30 @@ impl Uploader<'_> {
         }
     }
 
+    /// Chooses the run for an object that begins at `start_ms`, by a clock with this offset.
+    fn choose_run(
+        &self,
+        timeline: &Timeline,
+        summary: &Summary,
+        start_ms: u64,
+        clock_offset_ms: i64,
+    ) -> Choice {
+        let (history, is_new_engine) = (self.shipment.history, self.last_run.is_none());
+        let open = timeline.runs.last().filter(|run| !run.closed && run.history == history);
+        match open.filter(|run| run.head.next == timeline.next_free) {
+            Some(run) if continues(&run.head, summary) => {
+                // A new engine cannot compare its clock with that of a run without a date.
+                let is_comparable = !is_new_engine || run.head.time_ms > 0 || start_ms == 0;
+                let has_same_clock = is_comparable && run.clock_offset_ms == clock_offset_ms;
+                if has_same_clock { Choice::Continue(run.id, run.head) } else { Choice::Start }
+            }
+            Some(run) if is_new_engine && run.head.lsn <= summary.after_lsn => {
+                Choice::AwaitHandover
+            }
+            _ => Choice::Start,
+        }
+    }
+
     /// Returns the open run if `summary` continues it, and otherwise starts a new one.
     async fn find_run(
         &mut self,
@@ -213,23 +247,15 @@ impl Uploader<'_> {
                 Some(offset_ms) => offset_ms.saturating_add(self.stepped_ms),
                 None => timeline.clock_offset_at(start_ms).await?,
             };
-            let open = timeline.runs.last().filter(|run| {
-                !run.closed && run.history == history && run.head.next == timeline.next_free
-            });
-            let Some(&Run { id: run, head, clock_offset_ms: run_offset_ms, .. }) = open else {
-                break (timeline, None);
-            };
-            if continues(&head, summary) {
-                // A new engine cannot compare its clock with that of a run without a date.
-                let is_comparable = self.last_run.is_some() || head.time_ms > 0 || start_ms == 0;
-                let has_same_clock = is_comparable && run_offset_ms == clock_offset_ms;
-                break (timeline, has_same_clock.then_some((run, head)));
+            match self.choose_run(&timeline, summary, start_ms, clock_offset_ms) {
+                Choice::Continue(run, head) => break (timeline, Some((run, head))),
+                Choice::Start => break (timeline, None),
+                Choice::AwaitHandover => {}
             }
-            if waited_for.replace(head.next) != Some(head.next) {
+            if waited_for.replace(timeline.next_free) != Some(timeline.next_free) {
                 deadline_ms = host.monotonic_ms() + HANDOVER_MS;
             }
-            let is_handover = self.last_run.is_none() && head.lsn <= summary.after_lsn;
-            if !is_handover || host.monotonic_ms() >= deadline_ms {
+            if host.monotonic_ms() >= deadline_ms {
                 break (timeline, None);
             }
             if timeline.root.waiting < Some(epoch) {
