@@ -47,13 +47,13 @@ pub(crate) fn clean_variables() -> io::Result<()> {
 /// setting therefore does not break `holdfast status`, although the top-level command has that
 /// setting.
 pub(crate) fn matches(command: Command, typed: &[OsString]) -> Result<ArgMatches, Error> {
-    let command = lenient(without_empty_env(command));
+    let command = map_args(command, |arg| lenient(without_empty_env(arg)));
     let words = padding::clean_words(&command, typed, matches_with_own_env);
     matches_with_own_env(command, &words)
 }
 
 fn matches_with_own_env(command: Command, typed: &[OsString]) -> Result<ArgMatches, Error> {
-    let called = without_env(command.clone()).try_get_matches_from(typed);
+    let called = map_args(command.clone(), without_env).try_get_matches_from(typed);
     let command = match called {
         Ok(called) => without_parent_env(command, &called),
         // The full command is used, because its help lists the variables. Errors in arguments are
@@ -63,46 +63,41 @@ fn matches_with_own_env(command: Command, typed: &[OsString]) -> Result<ArgMatch
     command.try_get_matches_from(typed)
 }
 
-/// The command with keywords in any case, and with the usual spellings of true and false.
-fn lenient(command: Command) -> Command {
-    let command = command.mut_args(|arg| match arg.get_action() {
+/// Changes every argument of a command and of all its subcommands.
+pub(crate) fn map_args(command: Command, change: fn(Arg) -> Arg) -> Command {
+    command.mut_args(change).mut_subcommands(|it| map_args(it, change))
+}
+
+/// The argument with keywords in any case, and with the usual spellings of true and false.
+fn lenient(arg: Arg) -> Arg {
+    match arg.get_action() {
         ArgAction::SetTrue => arg.value_parser(switch),
         ArgAction::Set if arg.get_value_parser().type_id() == TypeId::of::<bool>() => {
             arg.value_parser(switch)
         }
         action if action.takes_values() => arg.ignore_case(true),
         _ => arg,
-    });
-    command.mut_subcommands(lenient)
+    }
 }
 
 /// Removes the environment variables from the ancestors of the invoked subcommand.
 fn without_parent_env(command: Command, called: &ArgMatches) -> Command {
     match called.subcommand() {
         Some((name, called)) => {
-            let command = command.mut_args(|arg| arg.env(Resettable::Reset));
-            command.mut_subcommand(name, |command| without_parent_env(command, called))
+            command.mut_args(without_env).mut_subcommand(name, |it| without_parent_env(it, called))
         }
         None => command,
     }
 }
 
-fn without_env(command: Command) -> Command {
-    let command = command.mut_args(|arg| arg.env(Resettable::Reset));
-    command.mut_subcommands(without_env)
+fn without_env(arg: Arg) -> Arg {
+    arg.env(Resettable::Reset)
 }
 
-/// Ignores empty variables, which service managers and shells often produce for unset ones.
-fn without_empty_env(command: Command) -> Command {
-    let is_empty = |arg: &Arg| {
-        let value = arg.get_env().and_then(env::var_os);
-        value.is_some_and(|value| value.is_empty())
-    };
-    let command = command.mut_args(|arg| match is_empty(&arg) {
-        true => arg.env(Resettable::Reset),
-        false => arg,
-    });
-    command.mut_subcommands(without_empty_env)
+/// Ignores an empty variable, which service managers and shells often produce for an unset one.
+fn without_empty_env(arg: Arg) -> Arg {
+    let is_empty = arg.get_env().and_then(env::var_os).is_some_and(|value| value.is_empty());
+    if is_empty { without_env(arg) } else { arg }
 }
 
 /// The variable that a refused value came from, if it was not typed.

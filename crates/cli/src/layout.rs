@@ -80,51 +80,39 @@ pub(crate) fn node_dirs(data_dir: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// A quick start's directory, which one process at a time uses.
-#[derive(Debug)]
-pub(crate) struct NodesDir {
-    _lock: DirLock,
-}
-
-impl NodesDir {
-    /// Locks the directory, and creates whatever is missing in it. `check` runs before anything is
-    /// written, and its argument is whether the nodes have run before.
-    pub(crate) async fn open(
-        data_dir: &Path,
-        nodes: u8,
-        check: impl AsyncFnOnce(bool) -> Result<(), Failure>,
-    ) -> Result<Self, Failure> {
-        Layout::check(data_dir, nodes)?;
-        let cannot = |error: io::Error| cannot_use(data_dir, &error);
-        if Layout::of(data_dir) == Layout::Blank {
-            data_dir::check_mounted(data_dir).map_err(|error| error.to_string())?;
-            check_path(data_dir).map_err(|error| error.to_string())?;
-            check_blank(data_dir)?;
-            check(false).await?;
-            if !data_dir.exists() {
-                fs::create_dir_all(data_dir.parent().unwrap_or(data_dir)).map_err(cannot)?;
-                crashsafe::create_dir(data_dir).map_err(cannot)?;
-            }
-            let lock = lock(data_dir)?;
-            crashsafe::atomic_write(&data_dir.join(MARKER), format!("{nodes}\n").as_bytes())
-                .map_err(cannot)?;
-            Self::make(data_dir, nodes, lock)
-        } else {
-            let lock = lock(data_dir)?;
-            check(true).await?;
-            Self::make(data_dir, nodes, lock)
+/// Locks a quick start's directory, which one process at a time uses, and creates whatever is missing
+/// in it. `check` runs before anything is written, and its argument is whether the nodes have run
+/// before.
+pub(crate) async fn open_nodes_dir(
+    data_dir: &Path,
+    nodes: u8,
+    check: impl AsyncFnOnce(bool) -> Result<(), Failure>,
+) -> Result<DirLock, Failure> {
+    Layout::check(data_dir, nodes)?;
+    let cannot = |error: io::Error| cannot_use(data_dir, &error);
+    let held;
+    if Layout::of(data_dir) == Layout::Blank {
+        data_dir::check_mounted(data_dir).map_err(|error| error.to_string())?;
+        check_path(data_dir).map_err(|error| error.to_string())?;
+        check_blank(data_dir)?;
+        check(false).await?;
+        if !data_dir.exists() {
+            fs::create_dir_all(data_dir.parent().unwrap_or(data_dir)).map_err(cannot)?;
+            crashsafe::create_dir(data_dir).map_err(cannot)?;
+        }
+        held = lock(data_dir)?;
+        crashsafe::atomic_write(&data_dir.join(MARKER), format!("{nodes}\n").as_bytes())
+            .map_err(cannot)?;
+    } else {
+        held = lock(data_dir)?;
+        check(true).await?;
+    }
+    for dir in (0..nodes).map(|index| node_dir(data_dir, index)) {
+        if !dir.exists() {
+            crashsafe::create_dir(&dir).map_err(cannot)?;
         }
     }
-
-    fn make(data_dir: &Path, nodes: u8, lock: DirLock) -> Result<Self, Failure> {
-        for index in 0..nodes {
-            let dir = node_dir(data_dir, index);
-            if !dir.exists() {
-                crashsafe::create_dir(&dir).map_err(|error| cannot_use(data_dir, &error))?;
-            }
-        }
-        Ok(Self { _lock: lock })
-    }
+    Ok(held)
 }
 
 fn lock(data_dir: &Path) -> Result<DirLock, Failure> {
@@ -168,12 +156,12 @@ mod tests {
         fs::read_dir(dir).unwrap().count()
     }
 
-    async fn open(dir: &Path, nodes: u8, before: bool) -> Result<NodesDir, Failure> {
+    async fn open(dir: &Path, nodes: u8, before: bool) -> Result<DirLock, Failure> {
         let check = async |again| {
             assert_eq!(again, before);
             Ok(())
         };
-        NodesDir::open(dir, nodes, check).await
+        open_nodes_dir(dir, nodes, check).await
     }
 
     #[tokio::test]
@@ -182,12 +170,12 @@ mod tests {
         let path = dir.path().join("deep/data");
         assert!(Layout::check(&path, 1).is_ok() && Layout::check(&path, 3).is_ok());
         let taken = async |_| Err("a port".into());
-        let refused = NodesDir::open(&path, 3, taken).await.unwrap_err().to_string();
+        let refused = open_nodes_dir(&path, 3, taken).await.unwrap_err().to_string();
         assert_eq!((refused.as_str(), entries(dir.path())), ("a port", 0));
         let held = open(&path, 3, false).await.unwrap();
         assert_eq!(Layout::of(&path), Layout::Nodes(3));
         let late = async |_| panic!("the lock must be checked first");
-        let second = NodesDir::open(&path, 3, late).await.unwrap_err().to_string();
+        let second = open_nodes_dir(&path, 3, late).await.unwrap_err().to_string();
         assert!(second.contains("in use") && second.contains("--data-dir"), "{second}");
         drop(held);
         fs::remove_dir(node_dir(&path, 1)).unwrap();

@@ -1,6 +1,7 @@
 //! Removes white space around values and the empty items of lists, before clap parses flags,
 //! variables and the configuration file (ADR 0116). Clap has no hook for either.
 
+use crate::environment::map_args;
 use clap::{Arg, ArgMatches, Command, builder::ValueParser};
 use holdfast_values::{list, trim};
 use std::ffi::{OsStr, OsString};
@@ -64,7 +65,7 @@ pub(crate) fn clean_words(
         marked[at] = format!("{flag}{}", marker(at)).into();
     }
     if !padded.is_empty()
-        && let Ok(found) = parse(accepting_any_value(command.clone()), &marked)
+        && let Ok(found) = parse(map_args(command.clone(), accepting_any_value), &marked)
     {
         for (at, flag, text) in padded {
             if let Some(text) = holder(command, &found, &marker(at)).and_then(|it| clean(it, text))
@@ -86,12 +87,8 @@ fn padded_value(typed: &[OsString], at: usize) -> Option<(usize, &str, &str)> {
     (is_padded(text) && !may_continue).then_some((at, flag, text))
 }
 
-fn accepting_any_value(command: Command) -> Command {
-    let command = command.mut_args(|arg| match arg.get_action().takes_values() {
-        true => arg.value_parser(ValueParser::os_string()),
-        false => arg,
-    });
-    command.mut_subcommands(accepting_any_value)
+fn accepting_any_value(arg: Arg) -> Arg {
+    if arg.get_action().takes_values() { arg.value_parser(ValueParser::os_string()) } else { arg }
 }
 
 /// The argument that has received `marker`.

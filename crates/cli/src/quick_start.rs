@@ -11,7 +11,7 @@ use crate::{
     banner,
     failure::Failure,
     free_space,
-    layout::{Layout, NodesDir, node_dir, node_name},
+    layout::{Layout, node_dir, node_name, open_nodes_dir},
     stop::StopSignals,
     supervisor::{NodeCommand, Supervisor},
     wal_sizing,
@@ -43,7 +43,7 @@ pub(crate) async fn run(args: &QuickStartArgs, matches: &ArgMatches) -> Result<E
     let ports = Ports { address: args.address, nodes: args.nodes };
     // The ports are checked before anything is written, because a port in use is the most common
     // error. Nodes that have just been killed with their parent may still hold theirs.
-    let _held = NodesDir::open(dir, args.nodes, async |again| {
+    let _held = open_nodes_dir(dir, args.nodes, async |again| {
         if !again {
             free_space::check(dir, args.nodes, log_bytes(args))?;
         }

@@ -2,16 +2,16 @@
 
 use super::show;
 use crate::{
-    commands::volume::RecoverArgs,
+    commands::volume::{RecoverArgs, changed},
     failure::Failure,
     table::{Table, or_blank},
 };
-use holdfast_api::types::{Changed, RecoverVolume, Recovery, RemainingReplica, VolumeStatus};
+use holdfast_api::types::{RecoverVolume, Recovery, RemainingReplica, VolumeStatus};
 use holdfast_types::advice;
 use std::fmt::Write;
 
-/// Prints a volume's surviving replicas, or recovers the volume from one and returns its new state.
-pub(super) async fn run(args: &RecoverArgs) -> Result<Option<Changed>, Failure> {
+/// Prints a volume's surviving replicas, or recovers the volume from one and prints its new state.
+pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let (client, name) = (args.call.client().await?, args.name.as_str());
     match (&args.from, args.accept_data_loss) {
         (Some(from), true) => {
@@ -20,13 +20,13 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<Option<Changed>, Failure> 
                 from: from.clone(),
                 accept_mixed_stripes: args.accept_mixed_stripes.clone(),
             };
-            Ok(Some(client.expecting(args.expect.expect()).recover_volume(name, &recover).await?))
+            let client = client.expecting(args.expect.expect());
+            changed(client.recover_volume(name, &recover).await?, args.call.output)
         }
         _ => {
             // The volume is read first, so a change between the two requests invalidates the advice.
             let volume = client.volume(name).await?;
-            show(&client.recovery(name).await?, args.call.output, |it| table(it, &volume))?;
-            Ok(None)
+            show(&client.recovery(name).await?, args.call.output, |it| table(it, &volume))
         }
     }
 }

@@ -157,11 +157,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
                 remark("replicas move a few at a time; see `holdfast events`");
             }
         }
-        VolumeCommand::Recover(args) => {
-            if let Some(recovered) = recover::run(args).await? {
-                changed(recovered, args.call.output)?;
-            }
-        }
+        VolumeCommand::Recover(args) => recover::run(args).await?,
         VolumeCommand::Adopt { volume: Some(volume), call } => {
             changed(call.client().await?.adopt_volume(volume).await?, call.output)?;
         }
