@@ -32,8 +32,6 @@ const RECOVERY_INTERVAL: Duration = Duration::from_secs(2);
 pub struct Attached {
     /// The device that exposes the volume.
     pub device: ListedDevice,
-    /// Whether this call created the device.
-    pub is_new: bool,
 }
 
 /// Checks that this process has the privileges to create devices.
@@ -67,7 +65,7 @@ pub fn attach(order: &DeviceSpec) -> Result<Attached, Error> {
                 if known.plain.is_some() && order.size_bytes > of.size_bytes {
                     luks::grow(&known.record)?;
                 }
-                return Ok(Attached { device: known, is_new: false });
+                return Ok(Attached { device: known });
             }
         }
         let is_recoverable = known.record.kind.outlives_helper() && !known.helper_lives && !is_over;
@@ -82,7 +80,7 @@ pub fn attach(order: &DeviceSpec) -> Result<Attached, Error> {
     let device = device.ok_or_else(|| {
         Error::Helper("the device disappeared immediately after it was created".to_owned())
     })?;
-    Ok(Attached { device, is_new: true })
+    Ok(Attached { device })
 }
 
 /// Loops forever, and starts a new helper for each device that has outlived its helper.

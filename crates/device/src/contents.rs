@@ -1,7 +1,9 @@
 //! Probes the contents of a volume, which may be formatted only if it is completely empty.
 
 use crate::{
-    Error, ListedDevice, luks,
+    Error, ListedDevice,
+    helper::uplink::geometry,
+    luks,
     source::{ConnectFailure, Source},
 };
 use holdfast_block::{
@@ -71,13 +73,7 @@ pub(crate) async fn of(device: &ListedDevice) -> Result<Contents, Error> {
 /// count as allocated.
 async fn is_empty(source: &Source, from: u64) -> Result<bool, ProbeError> {
     let (_, agreed) = source.connect(Mode::Extended).await?;
-    let geometry = Geometry {
-        size_bytes: agreed.size_bytes,
-        logical_block_bytes: agreed.block_bytes,
-        preferred_block_bytes: agreed.block_bytes,
-        max_request_bytes: agreed.payload_bytes_max,
-        read_only: true,
-    };
+    let geometry = Geometry { read_only: true, ..geometry(&agreed) };
     let relay = Relay::new(BufPool::new(0), geometry, ClientIdentity::random());
     let last = RefCell::new(String::new());
     let connect = async || match source.connect(Mode::Extended).await {

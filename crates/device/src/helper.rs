@@ -18,7 +18,7 @@ mod nvme_backend;
 mod repoll;
 mod ublk_backend;
 mod ublk_queues;
-mod uplink;
+pub(crate) mod uplink;
 
 use self::uplink::UplinkOwner;
 use crate::{
@@ -153,13 +153,8 @@ struct Helper {
     /// Set after a handover, so that the first connection attempt is not reported as a lost
     /// connection.
     has_just_taken_over: Cell<bool>,
-    signals: RefCell<Signals>,
-}
-
-struct Signals {
-    end: Signal,
-    give_up: Signal,
-    refresh_size: Signal,
+    /// Each signal with its meaning. Of several pending signals, the first is reported.
+    signals: RefCell<[(Signal, HelperSignal); 3]>,
 }
 
 /// The meaning of a signal: `SIGTERM`, `SIGINT` and `SIGHUP`, in this order.
@@ -175,11 +170,12 @@ impl Helper {
         let Launch { order, supervisor, takes_over } = launch;
         let inherited = takes_over.then(|| registry::record(&order.source.volume));
         let inherited = inherited.map(|it| it.ok_or(io::ErrorKind::NotFound)).transpose()?;
-        let signals = Signals {
-            end: signal(SignalKind::terminate())?,
-            give_up: signal(SignalKind::interrupt())?,
-            refresh_size: signal(SignalKind::hangup())?,
-        };
+        let terminate = signal(SignalKind::terminate())?;
+        let signals = [
+            (signal(SignalKind::interrupt())?, HelperSignal::FailIo),
+            (terminate, HelperSignal::Detach),
+            (signal(SignalKind::hangup())?, HelperSignal::RefreshSize),
+        ];
         // A device that is recovered or handed over keeps its reason.
         let recorded = registry::record(&order.source.volume).and_then(|record| record.fallback);
         let (kind, fallback) = match (&inherited, order.kind) {
@@ -221,14 +217,9 @@ impl Helper {
     /// Waits for the next signal. Cancel-safe, but only one task may wait at a time.
     async fn next_signal(&self) -> HelperSignal {
         std::future::poll_fn(|cx| {
-            let signals = &mut *self.signals.borrow_mut();
-            for (signal, told) in [
-                (&mut signals.give_up, HelperSignal::FailIo),
-                (&mut signals.end, HelperSignal::Detach),
-                (&mut signals.refresh_size, HelperSignal::RefreshSize),
-            ] {
+            for (signal, told) in &mut *self.signals.borrow_mut() {
                 if signal.poll_recv(cx).is_ready() {
-                    return std::task::Poll::Ready(told);
+                    return std::task::Poll::Ready(*told);
                 }
             }
             std::task::Poll::Pending

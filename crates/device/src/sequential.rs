@@ -29,12 +29,8 @@ impl<'a> SequentialClient<'a> {
 
     /// Connects, or fails with the node's reason.
     pub async fn connect(source: &'a Source) -> io::Result<Self> {
-        match source.connect(Mode::Simple).await {
-            Ok((stream, _)) => Ok(Self { source, stream }),
-            Err(ConnectFailure::Unavailable(why) | ConnectFailure::AttachmentEnded(why)) => {
-                Err(io::Error::other(why))
-            }
-        }
+        let (stream, _) = source.connect(Mode::Simple).await.map_err(io::Error::other)?;
+        Ok(Self { source, stream })
     }
 
     /// Reads whole blocks.

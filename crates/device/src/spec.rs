@@ -7,19 +7,13 @@ use holdfast_api::{
 };
 use std::path::{Path, absolute};
 
-/// The user's choice of a kernel interface. The default is the best one that the kernel has.
+/// The user's choice of a kernel interface. Without a kind, the best available one is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeviceChoice {
     /// See [`DeviceSpec::kind`].
     pub kind: Option<DeviceKind>,
     /// See [`DeviceSpec::direct`].
     pub direct: bool,
-}
-
-impl Default for DeviceChoice {
-    fn default() -> Self {
-        Self { kind: None, direct: true }
-    }
 }
 
 impl DeviceSpec {

@@ -268,7 +268,7 @@ impl BlockDevice for Uplink {
     }
 }
 
-pub(super) fn geometry(agreed: &AgreedExport) -> Geometry {
+pub(crate) fn geometry(agreed: &AgreedExport) -> Geometry {
     Geometry {
         size_bytes: agreed.size_bytes,
         logical_block_bytes: agreed.block_bytes,
