@@ -19,7 +19,6 @@ mod doctor;
 mod expect;
 #[cfg(test)]
 mod forms;
-mod image;
 mod kubernetes;
 mod node;
 mod placement;
@@ -45,13 +44,11 @@ pub(crate) use client::{ApiArgs, CallArgs, ReplicaCommand, TokenArg};
 pub(crate) use clients::{CLIENT_MEMORY_MIB_MIN, CLIENTS, ClientArgs, Medium};
 pub(crate) use cluster::{ClusterCommand, KeysCommand};
 pub(crate) use csi::{CsiArgs, CsiPart};
-pub(crate) use device::{DeviceAttachArgs, DeviceCommand, FsArg, IoTimeout, KindArg};
+pub(crate) use device::{DeviceAttachArgs, DeviceCommand, IoTimeout, KindArg};
 pub(crate) use doctor::DoctorArgs;
 pub(crate) use expect::{ExpectArgs, IfIdArg};
-pub(crate) use image::EncodingArgs;
 pub(crate) use kubernetes::{
-    CheckArg, ClaimRestoreArgs, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs, RebindArgs,
-    StandbyArgs,
+    ClaimRestoreArgs, ControlArgs, KubernetesCommand, LostNodes, RebindArgs, StandbyArgs,
 };
 pub(crate) use node::{DiskArgs, LevelArg, NodeArgs, NodeRoleArg, NodeSettings};
 pub(crate) use placement::{
@@ -318,13 +315,6 @@ pub(crate) struct OfflineDisk {
     /// Directory of the write-ahead log, if it is on a separate disk.
     #[arg(long, value_name = "DIR", value_parser = typed::path(), env = "HOLDFAST_WAL_DISK")]
     pub(crate) wal_disk: Option<PathBuf>,
-}
-
-impl OfflineDisk {
-    /// The directory or device.
-    pub(crate) fn disk_path(&self) -> PathBuf {
-        self.disk.clone().unwrap_or_else(|| self.dir.data_dir.join("disk"))
-    }
 }
 
 #[cfg(test)]

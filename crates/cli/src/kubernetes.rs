@@ -5,18 +5,15 @@ mod standby;
 mod update_files;
 
 use crate::{
-    args::{
-        CheckArg, ClaimRestoreArgs, ControlArgs, DurationArg, KubernetesCommand, LostNodes,
-        PrepareArgs, time,
-    },
+    args::{ClaimRestoreArgs, ControlArgs, DurationArg, KubernetesCommand, LostNodes, time},
     commands::connect_to_target,
     failure::Failure,
     print::{print, remark},
     stop::{Interrupts, StopSignals},
 };
 use holdfast_kubernetes::{
-    Check, Error, EvictionMethod, FailoverConfig, Guards, LostMount, Machines, NodeData, Outcome,
-    Prepare, Restore, SharePlacement, Spread, Targets, TokenStore, TrashDefault,
+    Error, EvictionMethod, FailoverConfig, Guards, LostMount, Machines, NodeData, Outcome, Restore,
+    SharePlacement, Spread, Targets, TokenStore, TrashDefault,
 };
 use holdfast_types::text::printable_lines;
 use std::{collections::BTreeSet, path::Path, process::ExitCode, time::Duration};
@@ -30,8 +27,8 @@ impl From<Error> for Failure {
 pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure> {
     match command {
         KubernetesCommand::Control(args) => control(*args).await?,
-        KubernetesCommand::Prepare(args) => {
-            let text = holdfast_kubernetes::prepare(&prepare(*args)).await?;
+        KubernetesCommand::Prepare { name, pod } => {
+            let text = holdfast_kubernetes::prepare(&name, &pod, inspect).await?;
             print(|out| out.write_all(text.as_bytes()))?;
         }
         KubernetesCommand::Standby(args) => standby::run(*args).await?,
@@ -44,11 +41,9 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
                 format!("cannot update {} from {}: {error}", target.display(), source.display())
             })?,
         KubernetesCommand::RestartPods { name, pod_logs } => {
-            let mut stop = StopSignals::new()?;
-            tokio::select! {
-                ended = holdfast_kubernetes::restart_pods(&name, pod_logs.as_deref(), lost_mounts) => match ended? {},
-                () = stop.next() => {}
-            }
+            let restart =
+                holdfast_kubernetes::restart_pods(&name, pod_logs.as_deref(), lost_mounts);
+            StopSignals::new()?.run(restart).await.transpose()?;
         }
         KubernetesCommand::Shares { pod, trim_every, server } => {
             if let Some(interval) = trim_every.finite() {
@@ -63,11 +58,7 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
         KubernetesCommand::Tokens { secret, join_token_file, api } => {
             let mut stop = StopSignals::new()?;
             let tokens = TokenStore { secret, join_file: join_token_file };
-            let client = api.client().await?;
-            tokio::select! {
-                ended = tokens.maintain(&client) => match ended? {},
-                () = stop.next() => {}
-            }
+            stop.run(tokens.maintain(&api.client().await?)).await.transpose()?;
         }
         KubernetesCommand::RequestToken { node, join_token_file, data_dir } => {
             let has_joined = holdfast_local::data_dir::has_joined_as_restricted(&data_dir);
@@ -77,11 +68,7 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
         KubernetesCommand::Targets { target, secrets, ready_file, api } => {
             let mut stop = StopSignals::new()?;
             let targets = Targets { declared: target, secrets, ready_file };
-            let client = api.client().await?;
-            tokio::select! {
-                never = targets.maintain(&client) => match never {},
-                () = stop.next() => {}
-            }
+            stop.run(targets.maintain(&api.client().await?)).await;
         }
         KubernetesCommand::Migrate(args) => return Ok(holdfast_migrate::run(*args).await),
         KubernetesCommand::Restore(args) => return restore(*args).await,
@@ -91,15 +78,7 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
         KubernetesCommand::Undelete(args) => {
             return rebind::run(*args, rebind::Source::Trash).await;
         }
-        KubernetesCommand::Check { what, api } => {
-            let check = match what {
-                CheckArg::Level => Check::Level,
-                CheckArg::Others => Check::Others,
-                CheckArg::Healthy => Check::Healthy,
-                CheckArg::Empty => Check::Empty,
-            };
-            check.ask(&api.client().await?).await?;
-        }
+        KubernetesCommand::Check { what, api } => what.ask(&api.client().await?).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -164,29 +143,6 @@ fn inspect(dir: &Path) -> Result<NodeData, String> {
         place: found.place.display().to_string(),
         disks: found.disks.into_iter().map(|(path, id)| (path, id.to_string())).collect(),
     })
-}
-
-fn prepare(args: PrepareArgs) -> Prepare {
-    let tokens = args.secret.zip(args.join_token_file);
-    Prepare {
-        name: args.name,
-        ip: args.ip,
-        peer_port: args.peer_port,
-        api_port: args.api_port,
-        nvme_port: args.nvme_port,
-        selector: args.selector,
-        config_map: args.config_map,
-        lot: args.lot,
-        devices: args.devices,
-        pools: args.pool,
-        replication_subnet: args.replication_subnet,
-        compute: args.compute,
-        data_dir: args.data_dir,
-        inspect,
-        daemon_set: args.nodes,
-        secure: args.secure,
-        tokens: tokens.map(|(secret, join_file)| TokenStore { secret, join_file }),
-    }
 }
 
 async fn control(args: ControlArgs) -> Result<(), Failure> {

@@ -46,7 +46,7 @@ pub(crate) fn open_dir(path: &Path) -> Result<DataDir, Failure> {
 /// Locks the node's directory and opens its disk.
 pub(crate) fn open(which: &OfflineDisk) -> Result<StoppedDisk, Failure> {
     let dir = open_dir(&which.dir.data_dir)?;
-    let path = which.disk_path();
+    let path = which.disk.clone().unwrap_or_else(|| which.dir.data_dir.join("disk"));
     // The path may come from a node's HOLDFAST_DISK, which can list several disks.
     if path.to_string_lossy().contains(',') && !path.exists() {
         return Err(

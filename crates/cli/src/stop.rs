@@ -31,6 +31,11 @@ impl StopSignals {
     pub(crate) async fn next(&mut self) {
         tokio::select! { _ = self.terminate.recv() => {}, _ = self.interrupt.recv() => {} }
     }
+
+    /// Runs `work`, or drops it and returns `None` at the next signal.
+    pub(crate) async fn run<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! { done = work => Some(done), () = self.next() => None }
+    }
 }
 
 /// The signals after which a command cleans up and fails: [`StopSignals`], and SIGHUP.

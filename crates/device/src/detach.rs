@@ -32,19 +32,12 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The polling interval while a command waits for a helper.
 pub(crate) const HELPER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The result of detaching a device.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Detached {
-    /// The state of the device before its removal.
-    pub device: ListedDevice,
-}
-
-/// Unmounts and removes a volume's device, or returns `None` if there is none. `force` discards
-/// unwritten data, and proceeds even if the device is in use.
+/// Unmounts and removes a volume's device. Returns its state before the removal, or `None` if there
+/// is no device. `force` discards unwritten data, and proceeds even if the device is in use.
 ///
 /// # Errors
 /// The process is not root, or the device is in use.
-pub fn detach(volume: &str, force: bool) -> Result<Option<Detached>, Error> {
+pub fn detach(volume: &str, force: bool) -> Result<Option<ListedDevice>, Error> {
     needs_root()?;
     if force && let Some(device) = registry::find(volume) {
         // The command that holds the lock may be blocked on I/O, which this signal fails.
@@ -63,7 +56,7 @@ pub fn detach(volume: &str, force: bool) -> Result<Option<Detached>, Error> {
         return Err(Error::InUse { device: device.name, why });
     }
     clear(&device, force)?;
-    Ok(Some(Detached { device }))
+    Ok(Some(device))
 }
 
 /// Removes a device in an order that loses no data, unless `force` is set. The removal is also

@@ -24,16 +24,16 @@ use std::{
 /// systems may leave a small remainder unused.
 const GROWTH_BYTES_MIN: u64 = 4 << 20;
 
-/// A type of file system that Holdfast can create.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A type of file system that Holdfast can create. The comments on the variants are help texts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fs {
-    /// The ext4 file system.
+    /// ext4.
     #[default]
     Ext4,
-    /// The XFS file system.
+    /// XFS, for 300 MiB and more.
     Xfs,
-    /// The btrfs file system.
+    /// btrfs, for 110 MiB and more.
     Btrfs,
 }
 

@@ -46,7 +46,7 @@ mod ublk;
 
 pub use attach::{Attached, attach, needs_root, recover_orphans};
 pub use bind::{bind, bound, unbind};
-pub use detach::{Detached, detach};
+pub use detach::detach;
 pub use error::Error;
 pub use filesystem::{Fs, Mount, grow, growth_failure, mount};
 pub use freeze::Frozen;

@@ -32,7 +32,7 @@ pub enum Compression {
 
 impl Compression {
     /// Each compression with its name and aliases, which are also its file name extensions.
-    pub const NAMES: &[(Self, &[&str])] = &[
+    pub(crate) const NAMES: &[(Self, &[&str])] = &[
         (Self::None, &["none"]),
         (Self::Gzip, &["gzip", "gz"]),
         (Self::Xz, &["xz"]),

@@ -1,6 +1,7 @@
 //! Image formats, and what a file's name says about them.
 
 use crate::Compression;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use std::{fmt, path::Path};
 
 /// The format of a disk image.
@@ -34,7 +35,7 @@ pub enum Format {
 
 impl Format {
     /// Each format with its name and aliases, which are also its file name extensions.
-    pub const NAMES: &[(Self, &[&str])] = &[
+    const NAMES: &[(Self, &[&str])] = &[
         (Self::Raw, &["raw"]),
         (Self::Qcow2, &["qcow2", "qcow2c", "qc2"]),
         (Self::Vmdk, &["vmdk"]),
@@ -64,12 +65,21 @@ fn named<T: Copy>(all: &[(T, &[&str])], name: &str) -> Option<T> {
     all.iter().find(|(_, names)| names.contains(&name)).map(|(value, _)| *value)
 }
 
+fn one_of<T: Copy + Send + Sync>(all: &'static [(T, &[&str])]) -> impl TypedValueParser<Value = T> {
+    let possible = all.iter().map(|(_, names)| PossibleValue::new(names[0]).aliases(&names[1..]));
+    PossibleValuesParser::new(possible)
+        .try_map(move |name| named(all, &name.to_lowercase()).ok_or("the name is unknown"))
+}
+
 /// The format and compression of an image, as given by flags or by its file name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct Encoding {
-    /// The format inside any compression.
+    /// The image's format [default: from the file extension, as in disk.qcow2]
+    // This is the format inside any compression.
+    #[arg(long, value_parser = one_of(Format::NAMES))]
     pub format: Option<Format>,
-    /// The compression of the whole file.
+    /// The compression of the whole file [default: from the file extension, as in disk.img.zst]
+    #[arg(long, value_parser = one_of(Compression::NAMES))]
     pub compression: Option<Compression>,
 }
 

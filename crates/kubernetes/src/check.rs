@@ -15,16 +15,17 @@ const NAMED_MAX: usize = 5;
 const BACKUP_LABEL: &str = "holdfast.io/backup-target";
 
 /// A condition that must hold before the next step of an upgrade or an uninstall.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Check {
-    /// The queried node's replicas are in sync, so the next node may restart.
+    /// all replicas on the contacted node are in sync.
+    // The next node may then restart.
     Level,
-    /// The other voters are healthy and the other nodes' replicas are in sync, so the queried node
-    /// may restart.
+    /// all other voters are working, and all replicas on other nodes are in sync.
+    // The contacted node may then restart.
     Others,
-    /// All voters are healthy, and every volume is healthy or has an in-sync replica on every node.
+    /// every volume has all its replicas or one on every node, and all metadata voters work.
     Healthy,
-    /// There is no volume and no snapshot.
+    /// the cluster has no volumes and no snapshots.
     Empty,
 }
 

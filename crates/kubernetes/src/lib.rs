@@ -53,7 +53,6 @@ pub use attachments::ATTACHMENT;
 pub use check::Check;
 pub use failover::{EvictionMethod, FailoverConfig};
 pub use fallback::{SlowDevice, report_fallback};
-pub use ipnet::IpNet;
 pub use lost_devices::{LostMount, restart_pods};
 pub use machines::{Guards, Machines};
 pub use node_dir::NodeData;

@@ -14,6 +14,7 @@ use crate::{
     seeds,
 };
 use holdfast_io::crashsafe::atomic_write;
+use holdfast_values::address;
 use ipnet::IpNet;
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
@@ -48,54 +49,77 @@ const BEAT_S: u64 = 2;
 type Settings = Vec<(&'static str, Value)>;
 
 /// The inputs from which a node in a pod determines its zone, devices and seeds at startup.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
+#[group(skip)]
 pub struct Prepare {
-    /// The name of the Kubernetes node.
-    pub name: String,
-    /// The pod's address.
+    /// This pod's address.
+    #[arg(long, value_parser = address::ip)]
     pub ip: IpAddr,
-    /// The port on which every node accepts peer connections.
+    /// The port on which every node listens for other nodes.
+    #[arg(long, value_name = "PORT", default_value_t = 10819)]
     pub peer_port: u16,
-    /// The port of the management API.
+    /// The port of every node's management API.
+    #[arg(long, value_name = "PORT", default_value_t = 10829)]
     pub api_port: u16,
-    /// The port for NVMe hosts, if the node serves them.
+    /// Serve NVMe/TCP on this port of the pod's address [default: none]
+    #[arg(long, value_name = "PORT")]
     pub nvme_port: Option<u16>,
-    /// The label selector that matches all storage node pods in this namespace.
+    /// Label selector for the node pods in this namespace.
+    #[arg(long, value_name = "KEY=VALUE,…")]
     pub selector: String,
     /// The ConfigMap that records which node forms the cluster.
+    #[arg(long, value_name = "NAME")]
     pub config_map: String,
-    /// The file that stores this node's lot, its random id for choosing the founder. It must
-    /// persist as long as the node's data.
+    /// A file next to the node's data that identifies the node that forms the cluster.
+    // The lot is the node's random id for choosing the founder. It must persist as long as the
+    // node's data.
+    #[arg(long, value_name = "FILE")]
     pub lot: PathBuf,
-    /// Glob patterns for raw block devices. Without any, the node stores its data in a directory.
+    /// Raw devices for replicas, such as '/dev/disk/by-id/nvme-*'; can be repeated [default: a
+    /// directory]
+    #[arg(long, value_name = "PATTERN")]
     pub devices: Vec<String>,
-    /// The pools, of which at most one applies to this node.
+    /// A pool as in the chart's `node.pools`, with its `name`; can be repeated.
+    // At most one of the pools applies to this node.
+    #[arg(long = "pool", value_name = "JSON", value_parser = |json: &str| serde_json::from_str::<NodePool>(json))]
     pub pools: Vec<NodePool>,
-    /// The subnet of the pod's interface that carries the traffic between nodes.
+    /// Advertise this pod's address in this subnet to other nodes [default: the address of --ip]
+    #[arg(long, value_name = "CIDR", value_parser = address::network)]
     pub replication_subnet: Option<IpNet>,
-    /// For a compute node, the headless Service through which it finds storage nodes that have moved.
+    /// Prepare a compute node, which finds the storage nodes through this headless Service.
+    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["devices", "pools"])]
     pub compute: Option<String>,
     /// The node's data directory, which shows whether it already belongs to a cluster.
+    #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Reads a data directory without changing it.
-    pub inspect: fn(&Path) -> Result<NodeData, String>,
-    /// The nodes' DaemonSet, whose pods must all exist before a new cluster forms.
+    /// The DaemonSet of the nodes. A new cluster forms only when all its pods exist.
+    #[arg(long = "nodes", value_name = "NAME")]
     pub daemon_set: Option<String>,
-    /// Whether a new cluster is secure from its start.
+    /// Make a new cluster secure. An existing cluster is not changed.
+    #[arg(long, requires = "secret")]
     pub secure: bool,
-    /// Where a new node of a secure cluster gets its join token.
-    pub tokens: Option<TokenStore>,
+    /// The Secret in which `holdfast kubernetes tokens` keeps the join token.
+    #[arg(long, value_name = "NAME", requires = "join_token_file")]
+    pub secret: Option<String>,
+    /// The file to which the join token is copied.
+    #[arg(long, value_name = "FILE", requires = "secret")]
+    pub join_token_file: Option<PathBuf>,
 }
 
-/// Returns the text of the node's configuration file. Kubernetes requests are retried indefinitely.
+/// Returns the text of the configuration file for the Kubernetes node `name`. `inspect` reads a data
+/// directory without changing it. Kubernetes requests are retried indefinitely.
 ///
 /// # Errors
 /// No device matches, the lot file cannot be read or written, or there is no Kubernetes
 /// configuration.
-pub async fn prepare(asked: &Prepare) -> Result<String, Error> {
+pub async fn prepare(
+    name: &str,
+    asked: &Prepare,
+    inspect: fn(&Path) -> Result<NodeData, String>,
+) -> Result<String, Error> {
     let kube = Client::try_default().await?;
     loop {
-        if let Some(settings) = settings(asked, &kube).await? {
+        if let Some(settings) = settings(name, asked, inspect, &kube).await? {
             // Strings and arrays of strings have the same syntax in TOML and JSON.
             return Ok(settings.iter().map(|(key, value)| format!("{key} = {value}\n")).collect());
         }
@@ -107,17 +131,22 @@ fn failed(file: &Path, error: io::Error) -> Error {
 }
 
 /// Returns `None` after it has disposed of a removed node's data.
-async fn settings(asked: &Prepare, kube: &Client) -> Result<Option<Settings>, Error> {
-    let lot = lot(&asked.lot, &asked.name).map_err(|error| failed(&asked.lot, error))?;
+async fn settings(
+    name: &str,
+    asked: &Prepare,
+    inspect: fn(&Path) -> Result<NodeData, String>,
+    kube: &Client,
+) -> Result<Option<Settings>, Error> {
+    let lot = lot(&asked.lot, name).map_err(|error| failed(&asked.lot, error))?;
     let peer = SocketAddr::new(asked.replication_address()?, asked.peer_port);
     let data = match &asked.data_dir {
         Some(dir) => {
             revoke_erasure(dir).map_err(|error| failed(dir, error))?;
-            (asked.inspect)(dir).map_err(Error::Other)?
+            inspect(dir).map_err(Error::Other)?
         }
         None => NodeData::default(),
     };
-    let has = |name: &str| asked.data_dir.as_ref().is_some_and(|dir| dir.join(name).exists());
+    let has = |file: &str| asked.data_dir.as_ref().is_some_and(|dir| dir.join(file).exists());
     let is_member = has(CATALOGUE_DIR);
     let secure = if is_member { has(KEYS_FILE) } else { asked.secure };
     if is_member && asked.compute.is_some() {
@@ -126,7 +155,7 @@ async fn settings(asked: &Prepare, kube: &Client) -> Result<Option<Settings>, Er
              the directory `node` in its node.dir if that node was removed"
         )));
     }
-    let machine = async || Ok(Api::<Node>::all(kube.clone()).get(&asked.name).await?);
+    let machine = async || Ok(Api::<Node>::all(kube.clone()).get(name).await?);
     let node = persist(RETRY, machine).await;
     let pool_file = asked.lot.with_file_name(POOL_FILE);
     let previous = unless_missing(fs::read_to_string(&pool_file));
@@ -134,8 +163,7 @@ async fn settings(asked: &Prepare, kube: &Client) -> Result<Option<Settings>, Er
     // A machine without its devices takes part in the decision, so that the others can go on.
     let own = if is_member { &data } else { &NodeData::default() };
     let (pool, disks) = asked.disks(&node, previous.as_deref(), own);
-    let me =
-        Candidate { name: &asked.name, lot: &lot, is_member, secure, can_start: disks.is_ok() };
+    let me = Candidate { name, lot: &lot, is_member, secure, can_start: disks.is_ok() };
     let (began, ticket) = (Instant::now(), uuid::Uuid::new_v4().to_string());
     let learn = async || {
         let beat = began.elapsed().as_secs() / BEAT_S;
@@ -145,7 +173,7 @@ async fn settings(asked: &Prepare, kube: &Client) -> Result<Option<Settings>, Er
         let Some(membership) = membership else { return Ok(None) };
         // The founder has an address before it writes its lot, so this later list includes it.
         let pods = asked.pods(kube).await?;
-        let optional = seeds::optional(&pods, &asked.name, asked.ip, is_member);
+        let optional = seeds::optional(&pods, name, asked.ip, is_member);
         Ok(Some((membership, asked.seeds(&pods)?, optional)))
     };
     let Some((membership, seeds, optional)) = persist(RETRY, learn).await else { return Ok(None) };
@@ -156,7 +184,7 @@ async fn settings(asked: &Prepare, kube: &Client) -> Result<Option<Settings>, Er
             .map_err(|error| failed(&pool_file, error))?;
     }
     let seeds = seeds.into_iter().map(|seed| if seed.ip() == asked.ip { peer } else { seed });
-    let service = asked.compute.iter().map(|name| format!("{name}:{}", asked.peer_port));
+    let service = asked.compute.iter().map(|host| format!("{host}:{}", asked.peer_port));
     let seeds: Vec<String> = seeds.map(|seed| seed.to_string()).chain(service).collect();
     tracing::info!(?membership, ?seeds, ?disks, pool = pool.name, "prepared");
     // `kubectl port-forward` connects to the pod's loopback address, so the API listens there too.
@@ -166,7 +194,7 @@ async fn settings(asked: &Prepare, kube: &Client) -> Result<Option<Settings>, Er
         Ipv6Addr::UNSPECIFIED.into()
     };
     let mut settings = vec![
-        ("name", json!(asked.name)),
+        ("name", json!(name)),
         ("api", json!(SocketAddr::new(any, asked.api_port))),
         ("api_advertise", json!(SocketAddr::new(asked.ip, asked.api_port))),
         ("seed", json!(seeds)),
@@ -295,14 +323,16 @@ impl Prepare {
             }
         };
         let has_members = Roster(map.data.clone().unwrap_or_default()).has_members();
-        if !self.ask_for_admission(&maps, map, me.is_member, data, pod).await? {
+        if !self.ask_for_admission(&maps, map, me, data, pod).await? {
             return Ok(None);
         }
         if is_founder && (me.is_member || !has_members) {
             let secure = secure.then_some(("secure", json!(true)));
             return Ok(Some([("form", json!("alone"))].into_iter().chain(secure).collect()));
         }
-        if let Some(tokens) = self.tokens.as_ref().filter(|_| !me.is_member) {
+        let store = self.secret.clone().zip(self.join_token_file.clone());
+        if let Some((secret, join_file)) = store.filter(|_| !me.is_member) {
+            let tokens = TokenStore { secret, join_file };
             let secret =
                 Api::<Secret>::default_namespaced(kube.clone()).get(&tokens.secret).await?;
             // A compute pod mounts the Secret, so the kubelet keeps its file current.
@@ -328,7 +358,7 @@ impl Prepare {
         &self,
         maps: &Api<ConfigMap>,
         mut map: ConfigMap,
-        is_member: bool,
+        me: Candidate<'_>,
         data: &NodeData,
         pod: Applicant,
     ) -> Result<bool, Error> {
@@ -336,12 +366,12 @@ impl Prepare {
         let mut roster = Roster(map.data.clone().unwrap_or_default());
         if self.compute.is_some() {
             let taken = |id| Error::Other(format!("the storage node {id} has this machine's name"));
-            return roster.member(&self.name).map_or(Ok(true), |id| Err(taken(id)));
+            return roster.member(me.name).map_or(Ok(true), |id| Err(taken(id)));
         }
-        let node = data.node.clone().filter(|id| is_member || roster.knows(id));
+        let node = data.node.clone().filter(|id| me.is_member || roster.knows(id));
         let pod =
             Applicant { was_refused: node != data.node, node, place: data.place.clone(), ..pod };
-        let admission = roster.admit(&self.name, &pod);
+        let admission = roster.admit(me.name, &pod);
         if map.data.as_ref() != Some(&roster.0) {
             map.data = Some(roster.0);
             maps.replace(&self.config_map, &PostParams::default(), &map).await?;

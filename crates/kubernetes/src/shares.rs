@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     net::{IpAddr, SocketAddr},
     ops::Range,
     time::Duration,
@@ -67,16 +66,10 @@ impl ShareRecord {
 }
 
 /// The shares in this pod's namespace.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Shares {
     services: Api<Service>,
     config_maps: Api<ConfigMap>,
-}
-
-impl fmt::Debug for Shares {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shares").finish_non_exhaustive()
-    }
 }
 
 impl Shares {

@@ -1,12 +1,13 @@
 //! `holdfast backup …`
 
 use super::{
-    ApiArgs, AtArgs, CallArgs, DataSource, EncodingArgs, OutputArg,
+    ApiArgs, AtArgs, CallArgs, DataSource, OutputArg,
     schedule::{BackupScheduleArgs, DrillCommand, ScheduleCommand},
     snapshot::name,
     typed,
 };
 use clap::{ArgAction, Args, Subcommand};
+use holdfast_image::Encoding;
 use holdfast_meta::VolumeName;
 use holdfast_values::{duration, size};
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
@@ -277,7 +278,7 @@ pub(crate) struct BackupExportArgs {
     #[arg(value_name = "FILE")]
     pub(crate) image: PathBuf,
     #[command(flatten)]
-    pub(crate) encoding: EncodingArgs,
+    pub(crate) encoding: Encoding,
     /// The target's URL, as for `backup target add`.
     #[arg(long)]
     pub(crate) url: String,

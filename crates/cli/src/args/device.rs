@@ -71,8 +71,8 @@ pub(crate) struct DeviceAttachArgs {
     #[arg(long, value_name = "DIR", env = "HOLDFAST_CERTIFICATES")]
     pub(crate) certificates: Option<PathBuf>,
     /// The file system for an empty volume.
-    #[arg(long, value_enum, default_value_t = FsArg::Ext4)]
-    pub(crate) fs: FsArg,
+    #[arg(long, value_enum, default_value_t = Fs::Ext4)]
+    pub(crate) fs: Fs,
     /// Options for mount(8), such as noatime [default: none]
     #[arg(long, value_name = "OPTIONS", requires = "mount")]
     pub(crate) mount_options: Option<String>,
@@ -98,27 +98,6 @@ pub(crate) struct DeviceAttachArgs {
     pub(crate) only: super::IfIdArg,
     #[command(flatten)]
     pub(crate) api: ApiArgs,
-}
-
-/// A file system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum FsArg {
-    /// ext4.
-    Ext4,
-    /// XFS, for 300 MiB and more.
-    Xfs,
-    /// btrfs, for 110 MiB and more.
-    Btrfs,
-}
-
-impl From<FsArg> for Fs {
-    fn from(fs: FsArg) -> Self {
-        match fs {
-            FsArg::Ext4 => Self::Ext4,
-            FsArg::Xfs => Self::Xfs,
-            FsArg::Btrfs => Self::Btrfs,
-        }
-    }
 }
 
 /// The kernel interface that provides a device.

@@ -8,7 +8,7 @@ use super::{
 };
 use clap::{Args, Subcommand, ValueEnum};
 use holdfast_api::types::AddBackupTarget;
-use holdfast_kubernetes::{IpNet, NodePool};
+use holdfast_kubernetes::{Check, Prepare};
 use holdfast_values::{address, size::rate};
 use serde::Deserialize;
 use std::{net::IpAddr, path::PathBuf};
@@ -19,7 +19,13 @@ pub(crate) enum KubernetesCommand {
     /// Evict pods from lost nodes once their volumes are fenced. Runs until SIGTERM or Ctrl-C.
     Control(Box<ControlArgs>),
     /// Print the configuration file of the node in this pod.
-    Prepare(Box<PrepareArgs>),
+    Prepare {
+        /// The Kubernetes name of this node.
+        #[arg(long, value_parser = label)]
+        name: String,
+        #[command(flatten)]
+        pod: Box<Prepare>,
+    },
     /// Wait until the previous node on this machine has stopped, and then execute a command.
     Standby(Box<StandbyArgs>),
     /// Wait until this node has a standby, if any volume is in use on this machine.
@@ -127,7 +133,7 @@ pub(crate) enum KubernetesCommand {
     Check {
         /// The condition to check.
         #[arg(value_enum)]
-        what: CheckArg,
+        what: Check,
         #[command(flatten)]
         api: ApiArgs,
     },
@@ -262,63 +268,6 @@ pub(crate) enum LostNodes {
     Leave,
 }
 
-/// See [`KubernetesCommand::Prepare`].
-#[derive(Debug, Args)]
-pub(crate) struct PrepareArgs {
-    /// The Kubernetes name of this node.
-    #[arg(long, value_parser = label)]
-    pub(crate) name: String,
-    /// This pod's address.
-    #[arg(long, value_parser = address::ip)]
-    pub(crate) ip: IpAddr,
-    /// The port on which every node listens for other nodes.
-    #[arg(long, value_name = "PORT", default_value_t = 10819)]
-    pub(crate) peer_port: u16,
-    /// The port of every node's management API.
-    #[arg(long, value_name = "PORT", default_value_t = 10829)]
-    pub(crate) api_port: u16,
-    /// Serve NVMe/TCP on this port of the pod's address [default: none]
-    #[arg(long, value_name = "PORT")]
-    pub(crate) nvme_port: Option<u16>,
-    /// Label selector for the node pods in this namespace.
-    #[arg(long, value_name = "KEY=VALUE,…")]
-    pub(crate) selector: String,
-    /// The ConfigMap that records which node forms the cluster.
-    #[arg(long, value_name = "NAME")]
-    pub(crate) config_map: String,
-    /// A file next to the node's data that identifies the node that forms the cluster.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) lot: PathBuf,
-    /// Raw devices for replicas, such as '/dev/disk/by-id/nvme-*'; can be repeated [default: a
-    /// directory]
-    #[arg(long, value_name = "PATTERN")]
-    pub(crate) devices: Vec<String>,
-    /// A pool as in the chart's `node.pools`, with its `name`; can be repeated.
-    #[arg(long, value_name = "JSON", value_parser = |json: &str| serde_json::from_str::<NodePool>(json))]
-    pub(crate) pool: Vec<NodePool>,
-    /// Advertise this pod's address in this subnet to other nodes [default: the address of --ip]
-    #[arg(long, value_name = "CIDR", value_parser = address::network)]
-    pub(crate) replication_subnet: Option<IpNet>,
-    /// Prepare a compute node, which finds the storage nodes through this headless Service.
-    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["devices", "pool"])]
-    pub(crate) compute: Option<String>,
-    /// The node's data directory, which shows whether it already belongs to a cluster.
-    #[arg(long, value_name = "DIR")]
-    pub(crate) data_dir: Option<PathBuf>,
-    /// The DaemonSet of the nodes. A new cluster forms only when all its pods exist.
-    #[arg(long, value_name = "NAME")]
-    pub(crate) nodes: Option<String>,
-    /// Make a new cluster secure. An existing cluster is not changed.
-    #[arg(long, requires = "secret")]
-    pub(crate) secure: bool,
-    /// The Secret in which `holdfast kubernetes tokens` keeps the join token.
-    #[arg(long, value_name = "NAME", requires = "join_token_file")]
-    pub(crate) secret: Option<String>,
-    /// The file to which the join token is copied.
-    #[arg(long, value_name = "FILE", requires = "secret")]
-    pub(crate) join_token_file: Option<PathBuf>,
-}
-
 /// See [`KubernetesCommand::Standby`].
 #[derive(Debug, Args)]
 pub(crate) struct StandbyArgs {
@@ -336,17 +285,4 @@ pub(crate) struct StandbyArgs {
     /// The command that runs the node.
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<std::ffi::OsString>,
-}
-
-/// See [`KubernetesCommand::Check`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum CheckArg {
-    /// all replicas on the contacted node are in sync.
-    Level,
-    /// all other voters are working, and all replicas on other nodes are in sync.
-    Others,
-    /// every volume has all its replicas or one on every node, and all metadata voters work.
-    Healthy,
-    /// the cluster has no volumes and no snapshots.
-    Empty,
 }

@@ -34,7 +34,7 @@ pub(crate) async fn run(command: &DeviceCommand) -> Result<ExitCode, Failure> {
                 return Ok(ExitCode::SUCCESS);
             };
             if !keep_attached {
-                release_attachment(&gone.device, token).await?;
+                release_attachment(&gone, token).await?;
             }
         }
         DeviceCommand::List(output) => show(&list(), output.output, |found| devices(found))?,
@@ -153,7 +153,7 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
     if let Some(dir) = &args.mount {
         let dir = absolute(dir).map_err(|error| AttachFailure::Fatal(error.to_string().into()))?;
         let options = args.mount_options.clone();
-        let mount = Mount { dir, fs: args.fs.into(), make_options: Vec::new(), options, read_only };
+        let mount = Mount { dir, fs: args.fs, make_options: Vec::new(), options, read_only };
         holdfast_device::mount(&attached.device, &mount).await?;
     }
     Ok(find(name).unwrap_or(attached.device))

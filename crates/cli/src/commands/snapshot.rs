@@ -8,7 +8,7 @@ mod tables;
 use super::{device, schedule, show, unless_gone, volume::changed};
 use crate::{
     args::{
-        DataSource, DeviceAttachArgs, FsArg, IoTimeout, KindArg, Output, SnapshotAttachArgs,
+        DataSource, DeviceAttachArgs, IoTimeout, KindArg, Output, SnapshotAttachArgs,
         SnapshotCommand, SnapshotRef,
     },
     failure::Failure,
@@ -21,6 +21,7 @@ use holdfast_api::{
         SnapshotStatus,
     },
 };
+use holdfast_device::Fs;
 use holdfast_meta::ScheduleAction;
 use holdfast_values::trim;
 
@@ -179,7 +180,7 @@ async fn attach(args: &SnapshotAttachArgs) -> Result<(), Failure> {
         name: DataSource::Snapshot(args.snapshot.clone()),
         mount: args.mount.clone(),
         certificates: args.certificates.clone(),
-        fs: FsArg::Ext4,
+        fs: Fs::Ext4,
         mount_options: None,
         take_over: false,
         read_only: true,

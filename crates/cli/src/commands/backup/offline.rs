@@ -154,7 +154,7 @@ pub(super) async fn export(args: &BackupExportArgs) -> Result<(), Failure> {
     let Point { size_bytes, time_ms, .. } = point;
     // Opening a named pipe blocks until it has a reader, so the signal handlers are installed
     // afterwards.
-    let file = Output::create(&args.image, args.encoding.into(), args.overwrite).map_err(cannot)?;
+    let file = Output::create(&args.image, args.encoding, args.overwrite).map_err(cannot)?;
     file.warning.iter().for_each(|warning| remark(warning));
     let mut interrupts = Interrupts::new()?;
     let copy = async {

@@ -48,7 +48,7 @@ pub(super) async fn run(args: &DeviceAttachArgs) -> Result<ExitCode, Failure> {
         // The volume stays attached to this machine for its next start.
         detach_or_force(name).await?;
     } else if let Some(gone) = detach(name, false)? {
-        release_attachment(&gone.device, &args.api.token).await?;
+        release_attachment(&gone, &args.api.token).await?;
     }
     Ok(ExitCode::SUCCESS)
 }

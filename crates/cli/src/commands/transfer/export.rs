@@ -2,7 +2,7 @@
 
 use super::{failed, finish, temporary_name, with_nbd_export};
 use crate::{
-    args::{CallArgs, DataSource, EncodingArgs},
+    args::{CallArgs, DataSource},
     failure::Failure,
     image,
     print::remark,
@@ -14,7 +14,7 @@ use holdfast_api::{
     types::{AttachVolume, CreateSnapshot, SnapshotDetail},
 };
 use holdfast_device::Source;
-use holdfast_image::{Output, qemu_img};
+use holdfast_image::{Encoding, Output, qemu_img};
 use std::{path::PathBuf, time::Duration};
 
 /// How long a node may take to notice that a finished copy has disconnected.
@@ -30,7 +30,7 @@ pub(crate) struct ImageExportArgs {
     /// image of an encrypted volume is not encrypted.
     image: PathBuf,
     #[command(flatten)]
-    encoding: EncodingArgs,
+    encoding: Encoding,
     /// Replace an existing file, or write over a block device.
     #[arg(long)]
     overwrite: bool,
@@ -48,8 +48,7 @@ pub(crate) async fn export(args: &ImageExportArgs) -> Result<(), Failure> {
     let client = args.call.client().await?;
     // Opening a named pipe blocks until it has a reader, so the signal handlers are installed
     // afterwards.
-    let image =
-        Output::create(&args.image, args.encoding.into(), args.overwrite).map_err(cannot)?;
+    let image = Output::create(&args.image, args.encoding, args.overwrite).map_err(cannot)?;
     image.warning.iter().for_each(|warning| remark(warning));
     let mut interrupts = Interrupts::new()?;
     let size_bytes = match &args.source {

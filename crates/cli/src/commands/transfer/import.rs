@@ -2,7 +2,7 @@
 
 use super::{failed, with_nbd_export};
 use crate::{
-    args::{CallArgs, EncodingArgs, VolumeSize},
+    args::{CallArgs, VolumeSize},
     commands::volume::{VolumeOptions, changed, check_name_is_free, name_taken},
     failure::Failure,
     image,
@@ -16,7 +16,7 @@ use holdfast_api::{
     types::{AttachVolume, Changed, Expect, Reason},
 };
 use holdfast_device::Source;
-use holdfast_image::{Contents, Input, qemu_img};
+use holdfast_image::{Contents, Encoding, Input, qemu_img};
 use holdfast_meta::VolumeName;
 use holdfast_types::BLOCK_BYTES;
 use std::{io, path::PathBuf};
@@ -29,7 +29,7 @@ pub(crate) struct ImportArgs {
     /// An image file, a block device that is not mounted, or - for standard input.
     image: PathBuf,
     #[command(flatten)]
-    encoding: EncodingArgs,
+    encoding: Encoding,
     /// The volume's size, at least that of the image. With it, a piped or compressed raw image
     /// needs no temporary copy [default: the image's size]
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
@@ -60,7 +60,7 @@ fn check(image: Input, size: Option<&VolumeSize>) -> io::Result<(Contents, u64)>
 pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
     let cannot = |cause: io::Error| failed("import", &args.image, cause);
     qemu_img::check_installed().map_err(cannot)?;
-    let image = Input::open(&args.image, args.encoding.into()).map_err(cannot)?;
+    let image = Input::open(&args.image, args.encoding).map_err(cannot)?;
     let (client, name) = (args.call.client().await?, args.name.as_str());
     // Reading a stream can take hours, so the name is checked both before and after it.
     check_name_is_free(&client, name).await?;
