@@ -2,18 +2,16 @@
 //! disk or volume, or to all of them.
 
 use super::{
-    AttachError, AttachVolume, DetachError, DiskChangeError, DiskParts, ReplicaError, ReplicaList,
-    ResizeError, Shard, ShardGone, ShardParts, ShardStatus, ShardThread, SpawnError,
+    AttachError, AttachVolume, DetachError, DiskChangeError, DiskParts, ReplicaList, ResizeError,
+    Shard, ShardGone, ShardParts, ShardStatus, ShardThread, SpawnError,
     routes::Routes,
     shard::{self, ShardInputs},
     siblings::{LEASE_UPDATES_MAX, Siblings},
 };
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use holdfast_io::{BufPool, net::DetachedStream};
-use holdfast_replica::{NewVolume, ReadError, SlotDigest};
 use holdfast_types::{
-    BLOCK_BYTES, BlockNo, ClusterId, DiskId, Epoch, HistoryId, Lsn, NodeId, ReplicaId, SlotNo,
-    StripeId, VolumeId,
+    BLOCK_BYTES, BlockNo, ClusterId, DiskId, NodeId, ReplicaId, StripeId, VolumeId,
 };
 use holdfast_wire::peer::{Hello, HelloPurpose};
 use std::sync::Arc;
@@ -155,116 +153,6 @@ impl ShardHandle {
         self.0.routes.lock().volumes.remove(stripe);
     }
 
-    /// Creates an empty replica on a disk. Durable on return.
-    pub async fn create_replica(&self, disk: DiskId, new: NewVolume) -> Result<(), ReplicaError> {
-        self.of_disk(disk)
-            .run(move |shard| async move { shard.create_replica(disk, new).await })
-            .await?
-    }
-
-    /// Deletes a replica that no local engine is using. Durable on return.
-    pub async fn delete_replica(
-        &self,
-        disk: DiskId,
-        stripe: StripeId,
-        replica: ReplicaId,
-    ) -> Result<(), ReplicaError> {
-        self.of_disk(disk)
-            .run(move |shard| async move { shard.delete_replica(disk, stripe, replica).await })
-            .await?
-    }
-
-    /// Gives a suspect replica an upper bound on the epochs of the promises that it may have lost
-    /// ([`holdfast_replica::DiskStore::set_floor`]). `epoch` must be freshly read from the metadata
-    /// group. Durable on return.
-    pub async fn set_floor(
-        &self,
-        disk: DiskId,
-        stripe: StripeId,
-        replica: ReplicaId,
-        epoch: Epoch,
-    ) -> Result<(), ReplicaError> {
-        self.of_disk(disk)
-            .run(move |shard| async move { shard.set_floor(disk, stripe, replica, epoch).await })
-            .await?
-    }
-
-    /// Declares that the volume's local replica cannot have promised an epoch above `epoch`, so
-    /// that it no longer blocks lease grants. [`Self::set_floor`] includes this. Call it directly
-    /// for a replica whose disk is not open.
-    pub async fn floor_leases(&self, stripe: StripeId, epoch: Epoch) -> Result<(), ShardGone> {
-        self.first().run(move |shard| async move { shard.floor_leases(stripe, epoch) }).await
-    }
-
-    /// Suspends all lease grants until the promised epochs of these volumes are known. Their local
-    /// replicas are on no open disk. Call it before `set_cluster`.
-    pub async fn suspend_leases(&self, stripes: Vec<StripeId>) -> Result<(), ShardGone> {
-        self.first().run(move |shard| async move { shard.suspend_leases(&stripes) }).await
-    }
-
-    /// Declares that the metadata group has deleted a volume, so that it no longer blocks lease
-    /// grants.
-    pub async fn forget_leases(&self, stripe: StripeId) -> Result<(), ShardGone> {
-        self.first().run(move |shard| async move { shard.forget_leases(stripe) }).await
-    }
-
-    /// Like [`Self::delete_replica`], but also deletes a suspect replica with a damaged log. Use it
-    /// only for a volume that has been deleted from the catalogue.
-    pub async fn discard_replica(
-        &self,
-        disk: DiskId,
-        stripe: StripeId,
-        replica: ReplicaId,
-    ) -> Result<(), ReplicaError> {
-        self.of_disk(disk)
-            .run(move |shard| async move { shard.discard_replica(disk, stripe, replica).await })
-            .await?
-    }
-
-    /// Resets a suspect replica that is in no quorum, so that it can be rebuilt.
-    /// [`holdfast_replica::DiskStore::reset`] gives the preconditions. Durable on return.
-    pub async fn reset_replica(
-        &self,
-        disk: DiskId,
-        stripe: StripeId,
-        replica: ReplicaId,
-        epoch: Epoch,
-    ) -> Result<(), ReplicaError> {
-        self.of_disk(disk)
-            .run(
-                move |shard| async move { shard.reset_replica(disk, stripe, replica, epoch).await },
-            )
-            .await?
-    }
-
-    /// Continues a volume from this replica under a new history, as the metadata group decided at
-    /// `epoch` ([`holdfast_replica::DiskStore::begin_history`]). A damaged log is abandoned first.
-    /// Durable on return.
-    pub async fn begin_history(
-        &self,
-        disk: DiskId,
-        copy: (StripeId, ReplicaId),
-        epoch: Epoch,
-        history: HistoryId,
-    ) -> Result<(), ReplicaError> {
-        self.of_disk(disk)
-            .run(move |shard| async move { shard.begin_history(disk, copy, epoch, history).await })
-            .await?
-    }
-
-    /// Stores a label with a replica. It reaches the disk within seconds
-    /// ([`holdfast_replica::DiskStore::set_replica_label`]).
-    pub async fn set_replica_label(
-        &self,
-        disk: DiskId,
-        copy: (StripeId, ReplicaId),
-        replica_label: Arc<[u8]>,
-    ) -> Result<(), ReplicaError> {
-        self.of_disk(disk)
-            .run(move |shard| async move { shard.set_replica_label(disk, copy, replica_label) })
-            .await?
-    }
-
     /// Attaches a volume: fences its replicas, recovers their log, and returns
     /// when it is being served, or with the reason why it cannot be.
     pub async fn attach(&self, attach: AttachVolume) -> Result<(), AttachError> {
@@ -335,7 +223,7 @@ impl ShardHandle {
 
     /// Sets the node's cluster. The shard opens no connection to another node before this call.
     pub async fn set_cluster(&self, cluster: ClusterId) -> Result<(), ShardGone> {
-        self.each(move |shard| async move { shard.set_cluster(cluster) }).await.map(drop)
+        self.each(move |shard| async move { shard.inner.set_cluster(cluster) }).await.map(drop)
     }
 
     /// Replaces the list of peer nodes and their addresses (`host:port`). The first shard keeps a
@@ -344,7 +232,7 @@ impl ShardHandle {
         // The first shard comes last, so that the others know a node before its first grant.
         for thread in self.0.threads.iter().rev() {
             let peers = peers.clone();
-            thread.run(move |shard| async move { shard.set_peers(peers) }).await?;
+            thread.run(move |shard| async move { shard.inner.set_peers(peers) }).await?;
         }
         Ok(())
     }
@@ -360,7 +248,7 @@ impl ShardHandle {
             | HelloPurpose::CatchUp { stripe, replica } => self.of_replica(stripe, replica).await,
             _ => self.first(),
         };
-        thread.spawn(move |shard| async move { shard.accept(connection, hello).await }).await
+        thread.spawn(move |shard| async move { shard.inner.accept(connection, hello).await }).await
     }
 
     /// Finds the shard that holds a replica, or else returns the first shard, which refuses the
@@ -401,38 +289,6 @@ impl ShardHandle {
         disk: DiskId,
     ) -> Result<(), DiskChangeError<std::convert::Infallible>> {
         self.of_disk(disk).run(move |shard| async move { shard.remove_disk(disk).await }).await?
-    }
-
-    /// Stops a replica from applying records beyond those it knows to be committed, for `for_ms`,
-    /// and returns that LSN ([`holdfast_replica::DiskStore::hold`]). This lets replicas be
-    /// compared. Another call changes the expiry time.
-    pub async fn hold(
-        &self,
-        disk: DiskId,
-        stripe: StripeId,
-        for_ms: u64,
-    ) -> Result<Lsn, ReplicaError> {
-        self.of_disk(disk).run(move |shard| async move { shard.hold(disk, stripe, for_ms) }).await?
-    }
-
-    /// Ends a hold.
-    pub async fn release(&self, disk: DiskId, stripe: StripeId) -> Result<(), ReplicaError> {
-        self.of_disk(disk).run(move |shard| async move { shard.release(disk, stripe) }).await?
-    }
-
-    /// Returns digests of a replica's contents at an LSN, read back from its disk
-    /// ([`holdfast_replica::DiskStore::digest`]).
-    pub async fn digest(
-        &self,
-        disk: DiskId,
-        stripe: StripeId,
-        at: Lsn,
-        from: SlotNo,
-        count: u64,
-    ) -> Result<Result<Vec<SlotDigest>, ReadError>, ReplicaError> {
-        self.of_disk(disk)
-            .run(move |shard| async move { shard.digest(disk, stripe, at, from, count).await })
-            .await?
     }
 
     /// Returns a counter of state changes that the control plane may need to act on, such as a

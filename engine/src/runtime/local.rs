@@ -1,7 +1,7 @@
 //! Control plane operations on the shard's disks and replicas.
 
 use super::{
-    DiskChangeError, DiskParts, ReplicaError, SHUTDOWN_DRAIN_MAX, Shard, ShardGone,
+    DiskChangeError, DiskParts, ReplicaError, SHUTDOWN_DRAIN_MAX, Shard, ShardGone, ShardHandle,
     devices::DiskBackend,
 };
 use crate::{
@@ -14,23 +14,191 @@ use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, StripeId}
 use std::{convert::Infallible, io, rc::Rc, sync::Arc};
 use tokio::{sync::oneshot, task::spawn_local, time::timeout};
 
-impl Shard {
-    /// See [`super::ShardHandle::create_replica`].
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as that method.
+impl ShardHandle {
+    /// Creates an empty replica on a disk. Durable on return.
     pub async fn create_replica(&self, disk: DiskId, new: NewVolume) -> Result<(), ReplicaError> {
-        self.change(|core| core.create_replica(disk, &new)).await
+        self.change_replica(disk, move |core| core.create_replica(disk, &new)).await
     }
 
-    /// See [`super::ShardHandle::delete_replica`].
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as that method.
+    /// Deletes a replica that no local engine is using. Durable on return.
     pub async fn delete_replica(
         &self,
+        disk: DiskId,
+        stripe: StripeId,
+        replica: ReplicaId,
+    ) -> Result<(), ReplicaError> {
+        self.of_disk(disk).run(move |shard| shard.delete_replica(disk, stripe, replica)).await?
+    }
+
+    /// Like [`Self::delete_replica`], but also deletes a suspect replica with a damaged log. Use it
+    /// only for a volume that has been deleted from the catalogue.
+    pub async fn discard_replica(
+        &self,
+        disk: DiskId,
+        stripe: StripeId,
+        replica: ReplicaId,
+    ) -> Result<(), ReplicaError> {
+        self.of_disk(disk)
+            .run(move |shard| async move {
+                shard.change(|core| core.abandon_replica(disk, stripe, replica)).await?;
+                shard.delete_replica(disk, stripe, replica).await
+            })
+            .await?
+    }
+
+    /// Gives a suspect replica an upper bound on the epochs of the promises that it may have lost
+    /// ([`holdfast_replica::DiskStore::set_floor`]). `epoch` must be freshly read from the metadata
+    /// group. Durable on return.
+    pub async fn set_floor(
+        &self,
+        disk: DiskId,
+        stripe: StripeId,
+        replica: ReplicaId,
+        epoch: Epoch,
+    ) -> Result<(), ReplicaError> {
+        self.change_replica(disk, move |core| core.set_floor(disk, stripe, replica, epoch)).await
+    }
+
+    /// Declares that the volume's local replica cannot have promised an epoch above `epoch`, so
+    /// that it no longer blocks lease grants. [`Self::set_floor`] includes this. Call it directly
+    /// for a replica whose disk is not open.
+    pub async fn floor_leases(&self, stripe: StripeId, epoch: Epoch) -> Result<(), ShardGone> {
+        self.first().with_core(move |core, _| core.floor_leases(stripe, epoch)).await
+    }
+
+    /// Suspends all lease grants until the promised epochs of these volumes are known. Their local
+    /// replicas are on no open disk. Call it before `set_cluster`.
+    pub async fn suspend_leases(&self, stripes: Vec<StripeId>) -> Result<(), ShardGone> {
+        let suspend = move |core: &mut ShardCore, now_ms| {
+            stripes.into_iter().for_each(|stripe| core.suspend_leases(stripe, now_ms));
+        };
+        self.first().with_core(suspend).await
+    }
+
+    /// Declares that the metadata group has deleted a volume, so that it no longer blocks lease
+    /// grants.
+    pub async fn forget_leases(&self, stripe: StripeId) -> Result<(), ShardGone> {
+        self.first().with_core(move |core, _| core.forget_leases(stripe)).await
+    }
+
+    /// Resets a suspect replica that is in no quorum, so that it can be rebuilt.
+    /// [`holdfast_replica::DiskStore::reset`] gives the preconditions. Durable on return.
+    pub async fn reset_replica(
+        &self,
+        disk: DiskId,
+        stripe: StripeId,
+        replica: ReplicaId,
+        epoch: Epoch,
+    ) -> Result<(), ReplicaError> {
+        self.change_replica(disk, move |core| core.reset_replica(disk, stripe, replica, epoch))
+            .await
+    }
+
+    /// Continues a volume from this replica under a new history, as the metadata group decided at
+    /// `epoch` ([`holdfast_replica::DiskStore::begin_history`]). A damaged log is abandoned first.
+    /// Durable on return.
+    pub async fn begin_history(
+        &self,
+        disk: DiskId,
+        copy: (StripeId, ReplicaId),
+        epoch: Epoch,
+        history: HistoryId,
+    ) -> Result<(), ReplicaError> {
+        self.of_disk(disk)
+            .run(move |shard| async move {
+                // A damaged log accepts no entries, so abandon it first.
+                let suspect = shard.inner.core.borrow().disk_stores().any(|(_, disk_store)| {
+                    let report = disk_store.volume_report(copy.0);
+                    disk_store.disk_id() == disk && report.is_some_and(|report| report.suspect)
+                });
+                if suspect {
+                    shard.change(|core| core.abandon_replica(disk, copy.0, copy.1)).await?;
+                }
+                let now_ms = shard.inner.clock.now_ms();
+                shard.change(|core| core.begin_history(disk, copy, epoch, history, now_ms)).await
+            })
+            .await?
+    }
+
+    /// Stores a label with a replica. It reaches the disk within seconds
+    /// ([`holdfast_replica::DiskStore::set_replica_label`]).
+    pub async fn set_replica_label(
+        &self,
+        disk: DiskId,
+        copy: (StripeId, ReplicaId),
+        replica_label: Arc<[u8]>,
+    ) -> Result<(), ReplicaError> {
+        self.of_disk(disk)
+            .with_core(move |core, _| core.set_replica_label(disk, copy, replica_label))
+            .await?
+    }
+
+    /// Stops a replica from applying records beyond those it knows to be committed, for `for_ms`,
+    /// and returns that LSN ([`holdfast_replica::DiskStore::hold`]). This lets replicas be
+    /// compared. Another call changes the expiry time.
+    pub async fn hold(
+        &self,
+        disk: DiskId,
+        stripe: StripeId,
+        for_ms: u64,
+    ) -> Result<Lsn, ReplicaError> {
+        self.of_disk(disk)
+            .with_core(move |core, now_ms| core.hold(disk, stripe, now_ms.saturating_add(for_ms)))
+            .await?
+    }
+
+    /// Ends a hold.
+    pub async fn release(&self, disk: DiskId, stripe: StripeId) -> Result<(), ReplicaError> {
+        self.of_disk(disk).with_core(move |core, _| core.release(disk, stripe)).await?
+    }
+
+    /// Returns digests of a replica's contents at an LSN, read back from its disk
+    /// ([`holdfast_replica::DiskStore::digest`]).
+    pub async fn digest(
+        &self,
+        disk: DiskId,
+        stripe: StripeId,
+        at: Lsn,
+        from: SlotNo,
+        count: u64,
+    ) -> Result<Result<Vec<SlotDigest>, ReadError>, ReplicaError> {
+        self.call(disk, move |core| core.digest(disk, stripe, at, from, count), digests).await
+    }
+
+    /// Runs [`Shard::change`] on the shard that owns `disk`.
+    pub(super) async fn change_replica(
+        &self,
+        disk: DiskId,
+        call: impl FnOnce(&mut ShardCore) -> Result<Tag, ReplicaError> + Send + 'static,
+    ) -> Result<(), ReplicaError> {
+        self.of_disk(disk).run(|shard| async move { shard.change(call).await }).await?
+    }
+
+    /// Runs [`Shard::call`] on the shard that owns `disk`. `result` also runs there, because an
+    /// event cannot leave its thread.
+    pub(super) async fn call<T: Send + 'static>(
+        &self,
+        disk: DiskId,
+        call: impl FnOnce(&mut ShardCore) -> Result<Tag, ReplicaError> + Send + 'static,
+        result: fn(Event) -> T,
+    ) -> Result<T, ReplicaError> {
+        self.of_disk(disk)
+            .run(move |shard| async move { shard.call(call).await.map(result) })
+            .await?
+    }
+}
+
+/// Returns the result of a digest request.
+pub(super) fn digests(answer: Event) -> Result<Vec<SlotDigest>, ReadError> {
+    match answer {
+        Event::Digest { result, .. } => result,
+        _ => unreachable!("a digest request is answered by `Digest`"),
+    }
+}
+
+impl Shard {
+    async fn delete_replica(
+        self,
         disk: DiskId,
         stripe: StripeId,
         replica: ReplicaId,
@@ -48,109 +216,8 @@ impl Shard {
         .await
     }
 
-    /// See [`super::ShardHandle::set_floor`].
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as that method.
-    pub async fn set_floor(
-        &self,
-        disk: DiskId,
-        stripe: StripeId,
-        replica: ReplicaId,
-        epoch: Epoch,
-    ) -> Result<(), ReplicaError> {
-        self.change(|core| core.set_floor(disk, stripe, replica, epoch)).await
-    }
-
-    /// See [`super::ShardHandle::floor_leases`].
-    pub fn floor_leases(&self, stripe: StripeId, epoch: Epoch) {
-        self.inner.core.borrow_mut().floor_leases(stripe, epoch);
-    }
-
-    /// See [`super::ShardHandle::suspend_leases`].
-    pub fn suspend_leases(&self, stripes: &[StripeId]) {
-        let (mut core, now_ms) = (self.inner.core.borrow_mut(), self.inner.clock.now_ms());
-        for stripe in stripes {
-            core.suspend_leases(*stripe, now_ms);
-        }
-    }
-
-    /// See [`super::ShardHandle::forget_leases`].
-    pub fn forget_leases(&self, stripe: StripeId) {
-        self.inner.core.borrow_mut().forget_leases(stripe);
-    }
-
-    /// See [`super::ShardHandle::discard_replica`].
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as that method.
-    pub async fn discard_replica(
-        &self,
-        disk: DiskId,
-        stripe: StripeId,
-        replica: ReplicaId,
-    ) -> Result<(), ReplicaError> {
-        self.change(|core| core.abandon_replica(disk, stripe, replica)).await?;
-        self.delete_replica(disk, stripe, replica).await
-    }
-
-    /// See [`super::ShardHandle::reset_replica`].
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as that method.
-    pub async fn reset_replica(
-        &self,
-        disk: DiskId,
-        stripe: StripeId,
-        replica: ReplicaId,
-        epoch: Epoch,
-    ) -> Result<(), ReplicaError> {
-        self.change(|core| core.reset_replica(disk, stripe, replica, epoch)).await
-    }
-
-    /// See [`super::ShardHandle::begin_history`].
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as that method.
-    pub async fn begin_history(
-        &self,
-        disk: DiskId,
-        copy: (StripeId, ReplicaId),
-        epoch: Epoch,
-        history: HistoryId,
-    ) -> Result<(), ReplicaError> {
-        // A damaged log accepts no entries, so abandon it first.
-        let suspect = self.inner.core.borrow().disk_stores().any(|(_, disk_store)| {
-            let report = disk_store.volume_report(copy.0);
-            disk_store.disk_id() == disk && report.is_some_and(|report| report.suspect)
-        });
-        if suspect {
-            self.change(|core| core.abandon_replica(disk, copy.0, copy.1)).await?;
-        }
-        let now_ms = self.inner.clock.now_ms();
-        self.change(|core| core.begin_history(disk, copy, epoch, history, now_ms)).await
-    }
-
-    /// See [`super::ShardHandle::set_replica_label`].
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as that method.
-    pub fn set_replica_label(
-        &self,
-        disk: DiskId,
-        copy: (StripeId, ReplicaId),
-        replica_label: Arc<[u8]>,
-    ) -> Result<(), ReplicaError> {
-        self.inner.core.borrow_mut().set_replica_label(disk, copy, replica_label)
-    }
-
     /// Makes a disk store change a replica, and waits for the result.
-    pub(super) async fn change(
+    async fn change(
         &self,
         call: impl FnOnce(&mut ShardCore) -> Result<Tag, ReplicaError>,
     ) -> Result<(), ReplicaError> {
@@ -161,7 +228,7 @@ impl Shard {
     }
 
     /// Calls a disk store and waits for the result.
-    pub(super) async fn call(
+    async fn call(
         &self,
         call: impl FnOnce(&mut ShardCore) -> Result<Tag, ReplicaError>,
     ) -> Result<Event, ReplicaError> {
@@ -171,45 +238,7 @@ impl Shard {
         Ok(answer.await.map_err(|_| ShardGone)?)
     }
 
-    /// See [`super::ShardHandle::hold`].
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as that method.
-    pub fn hold(&self, disk: DiskId, stripe: StripeId, for_ms: u64) -> Result<Lsn, ReplicaError> {
-        let until_ms = self.inner.clock.now_ms().saturating_add(for_ms);
-        self.inner.core.borrow_mut().hold(disk, stripe, until_ms)
-    }
-
-    /// See [`super::ShardHandle::release`].
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as that method.
-    pub fn release(&self, disk: DiskId, stripe: StripeId) -> Result<(), ReplicaError> {
-        self.inner.core.borrow_mut().release(disk, stripe)
-    }
-
-    /// See [`super::ShardHandle::digest`].
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as that method.
-    pub async fn digest(
-        &self,
-        disk: DiskId,
-        stripe: StripeId,
-        at: Lsn,
-        from: SlotNo,
-        count: u64,
-    ) -> Result<Result<Vec<SlotDigest>, ReadError>, ReplicaError> {
-        match self.call(|core| core.digest(disk, stripe, at, from, count)).await? {
-            Event::Digest { result, .. } => Ok(result),
-            _ => unreachable!("a digest request is answered by `Digest`"),
-        }
-    }
-
-    /// See [`super::ShardHandle::add_disk`].
+    /// See [`ShardHandle::add_disk`].
     ///
     /// # Errors
     ///
@@ -271,7 +300,7 @@ impl Shard {
         self.inner.core.borrow_mut().change_disk(disk, |disk_store| disk_store.mark_failed(cause));
     }
 
-    /// See [`super::ShardHandle::remove_disk`].
+    /// See [`ShardHandle::remove_disk`].
     ///
     /// # Errors
     ///

@@ -15,13 +15,10 @@ use crate::{
     lease::LeaseUpdate,
     shard::{NoopObserver, RequestQueue},
 };
-use holdfast_io::{
-    BootClock, BufPool,
-    net::{DetachedStream, Stream},
-};
+use holdfast_io::{BootClock, BufPool, net::Stream};
 use holdfast_link::greeting::GreetingError;
-use holdfast_types::{BlockNo, ClusterId, NodeId, StripeId};
-use holdfast_wire::peer::{Hello, HelloPurpose};
+use holdfast_types::{BlockNo, NodeId, StripeId};
+use holdfast_wire::peer::HelloPurpose;
 use std::{
     io,
     rc::Rc,
@@ -235,21 +232,6 @@ impl Shard {
     /// Tells this shard's engines that the path to another node loses large packets.
     pub fn path_fails(&self, node: NodeId) {
         self.inner.core.borrow().path_fails(node);
-    }
-
-    /// See [`super::ShardHandle::set_cluster`].
-    pub fn set_cluster(&self, cluster: ClusterId) {
-        self.inner.set_cluster(cluster);
-    }
-
-    /// See [`super::ShardHandle::set_peers`].
-    pub fn set_peers(&self, peers: Vec<(NodeId, String)>) {
-        self.inner.set_peers(peers);
-    }
-
-    /// See [`super::ShardHandle::accept`].
-    pub async fn accept(&self, connection: DetachedStream, hello: Hello) {
-        self.inner.accept(connection, hello).await;
     }
 
     /// Removes an engine, including one that never served and whose streams are still connecting.

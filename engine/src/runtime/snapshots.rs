@@ -2,6 +2,7 @@
 
 use super::{
     ReplicaError, Shard, ShardGone, ShardHandle, SnapshotAction, SnapshotError, SnapshotPoint,
+    local::digests,
 };
 use holdfast_replica::{Deletion, DiskStore, Event, NewVolume, ReadError, SlotDigest};
 use holdfast_types::{DiskId, Epoch, Lsn, SlotNo, SnapshotId, StripeId, VolumeId};
@@ -50,9 +51,7 @@ impl ShardHandle {
         stripe: StripeId,
     ) -> Result<Vec<SnapshotReport>, ReplicaError> {
         self.of_disk(disk)
-            .run(move |shard| async move {
-                Ok(shard.inner.core.borrow().working_disk(disk)?.snapshots(stripe))
-            })
+            .with_core(move |core, _| Ok(core.working_disk(disk)?.snapshots(stripe)))
             .await?
     }
 
@@ -64,9 +63,7 @@ impl ShardHandle {
         stripe: StripeId,
     ) -> Result<bool, ReplicaError> {
         self.of_disk(disk)
-            .run(move |shard| async move {
-                shard.inner.core.borrow_mut().has_space_for_snapshot(disk, stripe)
-            })
+            .with_core(move |core, _| core.has_space_for_snapshot(disk, stripe))
             .await?
     }
 
@@ -77,14 +74,11 @@ impl ShardHandle {
         stripe: StripeId,
         request: SnapshotRequest,
     ) -> Result<Result<SnapshotReply, ReadError>, ReplicaError> {
-        self.of_disk(disk)
-            .run(move |shard| async move {
-                match shard.call(|core| core.snapshot_request(disk, stripe, request)).await? {
-                    Event::Snapshot { result, .. } => Ok(result),
-                    _ => unreachable!("a snapshot request is answered by a snapshot event"),
-                }
-            })
-            .await?
+        let result = |answer| match answer {
+            Event::Snapshot { result, .. } => result,
+            _ => unreachable!("a snapshot request is answered by a snapshot event"),
+        };
+        self.call(disk, move |core| core.snapshot_request(disk, stripe, request), result).await
     }
 
     /// Returns digests of a snapshot's slots that are newer than an LSN, read back from the disk
@@ -97,16 +91,12 @@ impl ShardHandle {
         from: SlotNo,
         count: u64,
     ) -> Result<Result<Vec<SlotDigest>, ReadError>, ReplicaError> {
-        self.of_disk(disk)
-            .run(move |shard| async move {
-                let call = shard
-                    .call(|core| core.digest_snapshot(disk, stripe, snapshot_above, from, count));
-                match call.await? {
-                    Event::Digest { result, .. } => Ok(result),
-                    _ => unreachable!("a digest request is answered by a digest event"),
-                }
-            })
-            .await?
+        self.call(
+            disk,
+            move |core| core.digest_snapshot(disk, stripe, snapshot_above, from, count),
+            digests,
+        )
+        .await
     }
 
     /// Creates a replica that starts from a snapshot on the same disk
@@ -119,11 +109,10 @@ impl ShardHandle {
         read_only: bool,
         label: std::sync::Arc<[u8]>,
     ) -> Result<(), ReplicaError> {
-        self.of_disk(disk)
-            .run(move |shard| async move {
-                shard.change(|core| core.create_clone(disk, &new, origin, read_only, label)).await
-            })
-            .await?
+        self.change_replica(disk, move |core| {
+            core.create_clone(disk, &new, origin, read_only, label)
+        })
+        .await
     }
 
     /// Returns the bytes that a deletion would free on a disk ([`DiskStore::preview_deletion`]).
@@ -132,17 +121,12 @@ impl ShardHandle {
         disk: DiskId,
         deletion: Deletion,
     ) -> Result<Result<u64, ReadError>, ReplicaError> {
-        self.of_disk(disk)
-            .run(move |shard| async move {
-                match shard.call(|core| core.preview_deletion(disk, deletion)).await? {
-                    Event::Snapshot { result: Ok(SnapshotReply::Usage(bytes)), .. } => {
-                        Ok(Ok(bytes))
-                    }
-                    Event::Snapshot { result: Err(error), .. } => Ok(Err(error)),
-                    _ => unreachable!("a preview is answered by a usage reply"),
-                }
-            })
-            .await?
+        let result = |answer| match answer {
+            Event::Snapshot { result: Ok(SnapshotReply::Usage(bytes)), .. } => Ok(bytes),
+            Event::Snapshot { result: Err(error), .. } => Err(error),
+            _ => unreachable!("a preview is answered by a usage reply"),
+        };
+        self.call(disk, move |core| core.preview_deletion(disk, deletion), result).await
     }
 
     /// Reads a value from each disk store that has not failed.
@@ -164,20 +148,12 @@ impl ShardHandle {
         disk: DiskId,
         change: impl FnOnce(&mut DiskStore) + Send + 'static,
     ) -> Result<(), ShardGone> {
-        self.of_disk(disk)
-            .run(
-                move |shard| async move { shard.inner.core.borrow_mut().change_disk(disk, change) },
-            )
-            .await
+        self.of_disk(disk).with_core(move |core, _| core.change_disk(disk, change)).await
     }
 
     /// Lets a disk merge one of its [`DiskStore::origins`]. This affects only how data is shared.
     pub async fn release_origin(&self, disk: DiskId, origin: SnapshotId) -> Result<(), ShardGone> {
-        self.of_disk(disk)
-            .run(move |shard| async move {
-                shard.inner.core.borrow_mut().release_origin(disk, origin);
-            })
-            .await
+        self.of_disk(disk).with_core(move |core, _| core.release_origin(disk, origin)).await
     }
 }
 

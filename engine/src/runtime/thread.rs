@@ -1,6 +1,7 @@
 //! The queue through which other threads run code on one shard.
 
 use super::{Shard, ShardGone};
+use crate::shard::ShardCore;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -56,6 +57,17 @@ impl ShardThread {
         })
         .await?;
         self.receive(answer).await
+    }
+
+    /// Calls `call` with the shard's core and the time on its clock, in milliseconds.
+    pub(super) async fn with_core<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&mut ShardCore, u64) -> T + Send + 'static,
+    ) -> Result<T, ShardGone> {
+        self.run(|Shard { inner }| async move {
+            call(&mut inner.core.borrow_mut(), inner.clock.now_ms())
+        })
+        .await
     }
 
     async fn receive<T>(&self, mut answer: oneshot::Receiver<T>) -> Result<T, ShardGone> {
