@@ -5,6 +5,7 @@ mod clients;
 mod exports;
 pub mod iscsi;
 pub mod nbd;
+mod negotiation;
 pub mod nvme;
 pub mod relay;
 pub mod scsi;

@@ -8,24 +8,23 @@ use super::{
     text::TEXT_BYTES_MAX,
     text_exchange::{TextExchange, send_targets},
 };
-use crate::Export;
+use crate::{
+    Export,
+    negotiation::{receive, receive_until},
+};
 use holdfast_block::{ArrivalOrder, Geometry};
 use std::{
     io,
     sync::atomic::{AtomicU16, Ordering},
     time::Duration,
 };
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 /// The time limit for a login or an entire discovery session. Initiators need only milliseconds,
 /// but the limit includes the wait for the volume.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of requests in a discovery session. Each part of the target list takes one.
 const DISCOVERY_REQUESTS_MAX: u32 = 4096;
-/// The size of one read.
-const READ_BYTES: usize = 4096;
-/// The maximum input that is buffered while admission is pending.
-const AHEAD_BYTES_MAX: usize = 64 << 10;
 
 /// The reason why a connection ended without a normal session.
 #[derive(Debug, thiserror::Error)]
@@ -346,10 +345,8 @@ pub async fn negotiate<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
-    match tokio::time::timeout(LOGIN_TIMEOUT, run_negotiation(stream, targets)).await {
-        Ok(result) => result,
-        Err(_) => Err(LoginEnd::TimedOut),
-    }
+    let ended = tokio::time::timeout(LOGIN_TIMEOUT, run_negotiation(stream, targets)).await;
+    ended.unwrap_or(Err(LoginEnd::TimedOut))
 }
 
 async fn run_negotiation<S>(
@@ -368,36 +365,15 @@ where
         stream.write_all(negotiation.output()).await?;
         stream.flush().await?;
         negotiation.sent();
+        let (input, closed) = (&mut negotiation.input, || LoginEnd::Closed);
         match progress {
             None => {}
-            Some(LoginProgress::NeedMore) => receive(stream, &mut negotiation).await?,
+            Some(LoginProgress::NeedMore) => receive(stream, input, closed).await?,
             Some(LoginProgress::Undecided(export)) => {
-                let mut decided = targets.decide(&export);
-                loop {
-                    // Keep reading, so that a disconnect ends the wait.
-                    let listens = negotiation.input.len() < AHEAD_BYTES_MAX;
-                    tokio::select! {
-                        biased;
-                        () = &mut decided => break,
-                        received = receive(stream, &mut negotiation), if listens => received?,
-                    }
-                }
+                receive_until(targets.decide(&export), stream, input, closed).await?;
             }
             Some(LoginProgress::Done(negotiated)) => return Ok(negotiated),
             Some(LoginProgress::End(end)) => return Err(end),
         }
     }
-}
-
-async fn receive<S: AsyncRead + Unpin>(
-    stream: &mut S,
-    negotiation: &mut LoginNegotiation,
-) -> Result<(), LoginEnd> {
-    let mut chunk = [0; READ_BYTES];
-    let read = stream.read(&mut chunk).await?;
-    if read == 0 {
-        return Err(LoginEnd::Closed);
-    }
-    negotiation.received(&chunk[..read]);
-    Ok(())
 }

@@ -4,12 +4,15 @@ use super::{
     Tls,
     handshake::{Contexts, ExportQuery, Handshake, HandshakeEnd, HandshakeStep, Mode},
 };
-use crate::Exports;
+use crate::{
+    Exports,
+    negotiation::{receive, receive_until},
+};
 use holdfast_block::{ArrivalOrder, Geometry};
 use holdfast_io::net::Stream;
 use rustls::ServerConfig;
 use std::{sync::Arc, time::Duration};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 /// The timeout for the whole handshake. It is long enough for an interactive client.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,11 +64,6 @@ pub struct Negotiated {
     /// Bytes that arrived after the handshake and belong to the transmission phase.
     pub leftover: Vec<u8>,
 }
-
-/// The size of one read.
-const READ_BYTES: usize = 4096;
-/// The maximum input that is buffered while an export query is pending.
-const AHEAD_BYTES_MAX: usize = 64 << 10;
 
 /// A handshake with its input and output buffers, without I/O. The driver repeatedly calls
 /// [`Self::step`] and then sends [`Self::output`], whatever the step returned.
@@ -227,42 +225,22 @@ where
         stream.write_all(negotiation.output()).await?;
         stream.flush().await?;
         negotiation.sent();
+        let (input, closed) = (&mut negotiation.input, || HandshakeEnd::Closed);
         match progress {
             None => {}
-            Some(HandshakeProgress::NeedMore) => receive(stream, negotiation).await?,
+            Some(HandshakeProgress::NeedMore) => receive(stream, input, closed).await?,
             Some(HandshakeProgress::Undecided(question)) => {
-                let mut answered = match &question {
+                let answered = match &question {
                     ExportQuery::Refresh(name) => exports.refresh(name),
                     ExportQuery::Decide(export) => exports.decide(export),
                 };
-                loop {
-                    // Keep reading, so that a disconnect ends the wait.
-                    let listens = negotiation.input.len() < AHEAD_BYTES_MAX;
-                    tokio::select! {
-                        biased;
-                        () = &mut answered => break,
-                        received = receive(stream, negotiation), if listens => received?,
-                    }
-                }
+                receive_until(answered, stream, input, closed).await?;
             }
             Some(HandshakeProgress::StartTls) => return Ok(None),
             Some(HandshakeProgress::Done(negotiated)) => return Ok(Some(negotiated)),
             Some(HandshakeProgress::End(end)) => return Err(end),
         }
     }
-}
-
-async fn receive<S: AsyncRead + Unpin>(
-    stream: &mut S,
-    negotiation: &mut Negotiation,
-) -> Result<(), HandshakeEnd> {
-    let mut chunk = [0; READ_BYTES];
-    let read = stream.read(&mut chunk).await?;
-    if read == 0 {
-        return Err(HandshakeEnd::Closed);
-    }
-    negotiation.received(&chunk[..read]);
-    Ok(())
 }
 
 #[cfg(test)]
@@ -281,7 +259,7 @@ mod tests {
             atomic::{AtomicBool, Ordering},
         },
     };
-    use tokio::io::duplex;
+    use tokio::io::{AsyncReadExt as _, duplex};
 
     /// A directory of one export, with a scripted sequence of admission results.
     struct Guarded {
