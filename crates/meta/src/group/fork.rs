@@ -31,6 +31,14 @@ fn is_other_entry(theirs: &Entry, last: LogId, mine: Option<&Entry>) -> bool {
     theirs.log_id != last || mine.is_some_and(|mine| request_of(mine) != request_of(theirs))
 }
 
+/// Whether the leader of `vote` lacks the entry `last`, which its compacted log cannot show. Returns
+/// `None` if only the log bound can tell. A compute node needs no proof, because a snapshot replaces
+/// its state.
+fn lacks_compacted(vote: Vote, last: LogId, is_compute: bool) -> Option<bool> {
+    let is_older_leader = vote.leader_id < last.leader_id;
+    (is_older_leader || is_compute).then_some(is_older_leader)
+}
+
 /// Only a node itself raises its log bound, so a lower one shows that entries were lost.
 fn has_bound_fallen(node: NodeId, before: &Catalogue, now: &Catalogue) -> bool {
     now.node(node).is_some() && now.log_bound(node) < before.log_bound(node)
@@ -107,12 +115,11 @@ impl GroupInner {
                     self.log.clone().try_get_log_entries(last.index..=last.index).await.ok()?;
                 Some(is_other_entry(&theirs, last, mine.first()))
             }
-            GroupResponse::Compacted { vote } if Vote::from(vote).leader_id < last.leader_id => {
-                Some(true)
-            }
-            // A snapshot replaces this node's state.
-            GroupResponse::Compacted { .. } if self.shared.config.is_compute => Some(false),
-            GroupResponse::Compacted { .. } => {
+            GroupResponse::Compacted { vote } => {
+                let is_compute = self.shared.config.is_compute;
+                if let Some(lacks) = lacks_compacted(vote.into(), last, is_compute) {
+                    return Some(lacks);
+                }
                 let is_current = self.wait_applied(committed, Instant::now() + RESPONSE_MAX).await;
                 let before = own.catalogue();
                 is_current.then(|| has_bound_fallen(self.me(), before, &self.catalogue.borrow()))

@@ -1,13 +1,13 @@
 //! Handles requests from other nodes.
 
-use super::Incarnation;
 use super::bootstrap::{Acceptor, Ballot, InitialMembership, InitialVoter};
-use super::inner::GroupInner;
+use super::inner::{Bootstrap, GroupInner};
 use super::level::Trigger;
 use super::message::{self, Envelope, GroupRequest, GroupResponse, RefusalReason};
 use super::network::ISOLATED;
 use super::peer_history::{self, ReportedRaftState};
 use super::receive::ChunkOutcome;
+use super::{BootstrapMode, Incarnation, MetaConfig};
 use crate::FeatureLevel;
 use crate::raft::repr::{EntryRepr, LogIdRepr, VoteRepr};
 use crate::raft::{Entry, LogId, Proposal, RaftId, Types};
@@ -16,6 +16,7 @@ use holdfast_types::NodeId;
 use openraft::error::{CheckIsLeaderError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use openraft::{BasicNode, ChangeMembers};
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
@@ -246,21 +247,9 @@ impl GroupInner {
         if !self.leads() {
             return GroupResponse::NotLeader(self.leader());
         }
-        let members = self.members();
-        let held = members.get(&node);
-        if held == Some(&address) {
-            return GroupResponse::Joined;
-        }
-        if held.is_none() && members.len() >= MEMBERS_MAX {
-            let text =
-                format!("the metadata group already has the maximum of {MEMBERS_MAX} members");
-            return stopped(text);
-        }
-        let node_entry = BTreeMap::from([(RaftId(node), BasicNode { addr: address.clone() })]);
-        let change = match held {
-            None => ChangeMembers::AddNodes(node_entry),
-            // Changing the address is safe, because every connection names its intended peer by id.
-            Some(_) => ChangeMembers::SetNodes(node_entry),
+        let change = match plan_admission(&self.members(), node, &address) {
+            Continue(change) => change,
+            Break(answer) => return answer,
         };
         tracing::info!(%node, address, "a node joins the metadata group");
         match tokio::time::timeout(LEADER_TIMEOUT, self.raft.change_membership(change, true)).await
@@ -305,16 +294,8 @@ impl GroupInner {
         if self.shared.cluster.borrow().is_some() {
             return self.discovery(&bootstrap);
         }
-        if self.shared.config.only_joins {
-            return stopped("it holds volumes of an existing cluster and will not form a new one");
-        }
-        if self.shared.config.bootstrap_mode == super::BootstrapMode::Never {
-            return stopped("it is configured not to form a cluster");
-        }
-        match &bootstrap.seeds {
-            Some(mine) if mine == seeds => {}
-            Some(mine) => return GroupResponse::Refused(RefusalReason::OtherSeeds(mine.clone())),
-            None => return stopped("it is starting"),
+        if let Some(refusal) = bootstrap.refusal(&self.shared.config, seeds) {
+            return refusal;
         }
         if proposer != self.me() {
             bootstrap.heard = Some(Instant::now());
@@ -330,6 +311,44 @@ impl GroupInner {
         }
         bootstrap.acceptor = acceptor;
         answer
+    }
+}
+
+/// The membership change that lists `node` at `address`, or the answer if none is needed or allowed.
+fn plan_admission(
+    members: &BTreeMap<NodeId, String>,
+    node: NodeId,
+    address: &str,
+) -> ControlFlow<GroupResponse, ChangeMembers<RaftId, BasicNode>> {
+    let entry = BTreeMap::from([(RaftId(node), BasicNode { addr: address.to_owned() })]);
+    match members.get(&node) {
+        Some(held) if held == address => Break(GroupResponse::Joined),
+        // Changing the address is safe, because every connection names its intended peer by id.
+        Some(_) => Continue(ChangeMembers::SetNodes(entry)),
+        None if members.len() < MEMBERS_MAX => Continue(ChangeMembers::AddNodes(entry)),
+        None => Break(stopped(format!(
+            "the metadata group already has the maximum of {MEMBERS_MAX} members"
+        ))),
+    }
+}
+
+impl Bootstrap {
+    /// Why this node, which has no cluster yet, takes no part in forming one among `seeds`.
+    fn refusal(&self, config: &MetaConfig, seeds: &[String]) -> Option<GroupResponse> {
+        let cause = match &self.seeds {
+            _ if config.only_joins => {
+                "it holds volumes of an existing cluster and will not form a new one"
+            }
+            _ if config.bootstrap_mode == BootstrapMode::Never => {
+                "it is configured not to form a cluster"
+            }
+            Some(mine) if mine == seeds => return None,
+            Some(mine) => {
+                return Some(GroupResponse::Refused(RefusalReason::OtherSeeds(mine.clone())));
+            }
+            None => "it is starting",
+        };
+        Some(stopped(cause))
     }
 }
 

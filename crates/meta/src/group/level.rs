@@ -217,13 +217,7 @@ impl GroupInner {
         let mut reported = self.levels.reported.lock();
         reported.extend(answers.iter().map(|(node, support)| (*node, support.level)));
         reported.retain(|node, _| nodes.contains_key(node));
-        let entry = |node: NodeId| {
-            let name = catalogue.node(node).map_or_else(|| node.to_string(), |it| it.name.clone());
-            let absent = Support { level: FeatureLevel::NEWEST, policy: LevelPolicy::Auto };
-            let support = answers.get(&node).copied();
-            (node, (name, support.or(catalogue.is_compute(node).then_some(absent))))
-        };
-        Survey(nodes.keys().copied().map(entry).collect())
+        Survey::of(&catalogue, nodes.into_keys(), &answers)
     }
 
     /// See [`MetaGroup::check_peer`](super::MetaGroup::check_peer).

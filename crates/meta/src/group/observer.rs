@@ -8,8 +8,8 @@ use super::inner::{APPEND_ENTRIES, GroupInner};
 use super::message::{GroupRequest, GroupResponse, NodeAddress};
 use super::single_instance::STARTUP_PROBE_TIMEOUT;
 use super::{MetaError, RETRY, handle};
-use crate::FeatureLevel;
 use crate::raft::{LogId, Vote};
+use crate::{Catalogue, FeatureLevel};
 use holdfast_types::{Backoff, NodeId};
 use openraft::RaftLogReader as _;
 use std::collections::BTreeSet;
@@ -35,6 +35,18 @@ const ASKED_MAX: usize = 16;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 type PollError = Box<dyn Error + Send + Sync>;
+
+/// The time from one poll to the next. An observer does not pause while it lags, is not listed yet, or
+/// has a volume.
+fn idle_pause(
+    catalogue: &Catalogue,
+    me: NodeId,
+    is_current: bool,
+    is_listed: bool,
+) -> Option<Duration> {
+    let is_idle = is_current && is_listed && catalogue.volumes_on(me).next().is_none();
+    is_idle.then(|| (PAUSE_PER_NODE * catalogue.nodes().count() as u32).min(POLL_MAX))
+}
 
 impl GroupInner {
     /// Copies the leader's log until the group stops.
@@ -141,9 +153,8 @@ impl GroupInner {
             self.yields_to(&other).await;
         }
         let catalogue = self.catalogue.borrow().clone();
-        if is_current && was_listed && catalogue.volumes_on(self.me()).next().is_none() {
-            let pause = PAUSE_PER_NODE * catalogue.nodes().count() as u32;
-            tokio::time::sleep_until(asked_at + pause.min(POLL_MAX)).await;
+        if let Some(pause) = idle_pause(&catalogue, self.me(), is_current, was_listed) {
+            tokio::time::sleep_until(asked_at + pause).await;
         }
         *compared_at = Some(Instant::now()).filter(|now| *now - asked_at < UNINTERRUPTED_MAX);
         Ok(())

@@ -1,10 +1,10 @@
 //! Detects duplicate instances of a node, such as a cloned machine. Two processes with one id would
 //! vote twice and write to the same volumes.
 
-use super::MetaError;
 use super::inner::GroupInner;
-use super::message::{GroupRequest, GroupResponse};
+use super::message::{Discovery, GroupRequest, GroupResponse};
 use super::network::NetworkContext;
+use super::{MetaConfig, MetaError};
 use crate::raft::LogId;
 use holdfast_io::crashsafe;
 use holdfast_types::NodeId;
@@ -36,18 +36,8 @@ impl NetworkContext {
         members: &BTreeMap<NodeId, String>,
         contacts: &BTreeSet<String>,
     ) -> Result<BTreeSet<String>, MetaError> {
-        let (me, here) = (self.config.node, &self.config.advertise);
-        let known =
-            self.config.seeds.iter().chain(members.values()).chain(contacts).take(ASKED_MAX);
-        let mut next: BTreeSet<String> =
-            known.filter(|at| *at != here && !at.is_empty()).cloned().collect();
-        if next.is_empty() || self.config.has_new_id {
-            return Ok(BTreeSet::new());
-        }
-        let mut later = BTreeSet::new();
-        // Also probe this node's own address, because a cloned machine may advertise the original's
-        // name.
-        next.insert(here.clone());
+        let (me, mut later) = (self.config.node, BTreeSet::new());
+        let mut next = first_probes(&self.config, members, contacts);
         let mut asked = next.clone();
         while !next.is_empty() {
             let addresses = Vec::from_iter(std::mem::take(&mut next));
@@ -59,14 +49,17 @@ impl NetworkContext {
                 // A duplicate may run at the address that peers have for this node.
                 let reported = found.members.get(&me).filter(|at| !at.is_empty());
                 next.extend(reported.filter(|at| asked.insert((*at).clone())).cloned());
-                if found.cluster == *self.cluster.borrow()
-                    && found.incarnation > *self.incarnation.borrow()
-                {
+                if self.is_superseded_by(&found) {
                     later.extend(found.members.into_values().chain([at]));
                 }
             }
         }
         Ok(later)
+    }
+
+    /// Whether `found` belongs to a newer incarnation of this node's group.
+    fn is_superseded_by(&self, found: &Discovery) -> bool {
+        found.cluster == *self.cluster.borrow() && found.incarnation > *self.incarnation.borrow()
     }
 
     /// Explains why this process, whose log ends at `last`, cannot run beside the one at `address`.
@@ -78,12 +71,9 @@ impl NetworkContext {
     ) -> MetaError {
         let node = self.config.node;
         let answer = self.ask(Some(node), &address, GroupRequest::Recall, PROBE_TIMEOUT).await;
-        // After a clone has run in its place, the original counts as rolled back too.
         let restored_at = std::fs::read_to_string(self.config.dir.join(RESTORED_FILE));
-        if let Ok(GroupResponse::Recalled { last: Some(lost), .. }) = answer
-            && last >= Some(lost.into())
-            && !restored_at.is_ok_and(|at| at == self.config.advertise)
-        {
+        let was_restored = restored_at.is_ok_and(|at| at == self.config.advertise);
+        if is_older_copy(answer.ok(), last, was_restored) {
             return MetaError::OlderCopyRuns { node, address };
         }
         let marker = self.config.dir.join(COPY_FILE);
@@ -148,6 +138,31 @@ impl GroupInner {
         }
         yields
     }
+}
+
+/// The addresses at which a starting node looks for a duplicate. There are none if its id is new, or
+/// if it knows no other address.
+fn first_probes(
+    config: &MetaConfig,
+    members: &BTreeMap<NodeId, String>,
+    contacts: &BTreeSet<String>,
+) -> BTreeSet<String> {
+    let here = &config.advertise;
+    let known = config.seeds.iter().chain(members.values()).chain(contacts).take(ASKED_MAX);
+    let others: Vec<_> = known.filter(|at| *at != here && !at.is_empty()).collect();
+    if others.is_empty() || config.has_new_id {
+        return BTreeSet::new();
+    }
+    // Also probe this node's own address, because a cloned machine may advertise the original's name.
+    others.into_iter().chain([here]).cloned().collect()
+}
+
+/// Whether the process that gave `answer` runs from an older copy of this node's log, which ends at
+/// `last`. After a clone has run in its place, the original counts as rolled back too, so the answer
+/// proves nothing to a node that `was_restored` itself.
+fn is_older_copy(answer: Option<GroupResponse>, last: Option<LogId>, was_restored: bool) -> bool {
+    let Some(GroupResponse::Recalled { last: Some(lost), .. }) = answer else { return false };
+    last >= Some(lost.into()) && !was_restored
 }
 
 /// Whether this process must stop for the other one. Each is given by its id, and by whether it is an

@@ -6,7 +6,7 @@ use crate::group::handle::LEADER_TIMEOUT;
 use crate::group::inner::GroupInner;
 use crate::group::message::GroupResponse;
 use crate::raft::Proposal;
-use crate::{Command, FeatureLevel};
+use crate::{Catalogue, Command, FeatureLevel};
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -39,6 +39,36 @@ impl Trigger {
     }
 }
 
+/// Whether a node takes a snapshot when it sees `level` after `seen`, so that an older release refuses
+/// its store with a version error instead of reporting the new log entry as corrupt.
+fn needs_snapshot(seen: FeatureLevel, level: FeatureLevel) -> bool {
+    level > seen.max(FeatureLevel::V2)
+}
+
+/// How many surveys in a row must permit an automatic rise, or `None` if no rise is due.
+fn clear_surveys_needed(catalogue: &Catalogue) -> Option<u32> {
+    let is_due = catalogue.feature_level() < FeatureLevel::NEWEST && catalogue.cluster().is_some();
+    let has_compute = || catalogue.all_nodes().any(|it| it.is_compute);
+    is_due.then(|| if has_compute() { CLEAR_SURVEYS_MIN } else { 0 })
+}
+
+/// What a node does about a rise that is due.
+enum Step {
+    Wait,
+    Raise,
+    /// Each node collects its own evidence of level 2 now, in case a peer is down later.
+    Survey,
+}
+
+fn next_step(level: FeatureLevel, leads: bool, clear_surveys: u32, needed: u32) -> Step {
+    match leads {
+        _ if clear_surveys < needed => Step::Wait,
+        true => Step::Raise,
+        false if level < FeatureLevel::V2 => Step::Survey,
+        false => Step::Wait,
+    }
+}
+
 impl GroupInner {
     /// Runs on every node until the group stops.
     pub(crate) async fn run_level_controller(self: Arc<Self>) {
@@ -47,28 +77,22 @@ impl GroupInner {
         while !self.pause(SURVEY_INTERVAL_MS).await {
             let catalogue = self.catalogue.borrow().clone();
             let level = catalogue.feature_level();
-            if level > std::mem::replace(&mut seen, level).max(FeatureLevel::V2) {
-                // Take a snapshot, so that an older release refuses this store with a version error
-                // instead of reporting the new log entry as corrupt. A failure here has stopped
-                // Raft, which is logged.
+            if needs_snapshot(std::mem::replace(&mut seen, level), level) {
+                // A failure here has stopped Raft, which is logged.
                 let _ = self.raft.trigger().snapshot().await;
             }
-            if level >= FeatureLevel::NEWEST || catalogue.cluster().is_none() {
-                continue;
-            }
-            if catalogue.all_nodes().any(|it| it.is_compute) {
+            let Some(needed) = clear_surveys_needed(&catalogue) else { continue };
+            if needed > 0 {
                 let is_clear = self.leads() && self.check_raise(&Trigger::Timer).await.is_ok();
                 clear_surveys = if is_clear { clear_surveys.saturating_add(1) } else { 0 };
-                if clear_surveys < CLEAR_SURVEYS_MIN {
-                    continue;
-                }
             }
-            if self.leads() {
-                let answer = self.raise_level_here(Trigger::Timer).await;
-                tracing::trace!(?answer, "tried to raise the feature level");
-            } else if level < FeatureLevel::V2 {
-                // Each node collects its own evidence of level 2 now, in case a peer is down later.
-                self.survey().await;
+            match next_step(level, self.leads(), clear_surveys, needed) {
+                Step::Raise => {
+                    let answer = self.raise_level_here(Trigger::Timer).await;
+                    tracing::trace!(?answer, "tried to raise the feature level");
+                }
+                Step::Survey => drop(self.survey().await),
+                Step::Wait => {}
             }
         }
     }

@@ -1,6 +1,6 @@
 //! What each node supports, and which nodes keep the cluster from a level.
 
-use crate::{FeatureLevel, Node};
+use crate::{Catalogue, FeatureLevel, Node};
 use holdfast_types::NodeId;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
@@ -95,6 +95,21 @@ impl fmt::Display for LevelBlocked {
 pub(crate) struct Survey(pub(super) BTreeMap<NodeId, (String, Option<Support>)>);
 
 impl Survey {
+    /// The survey of `nodes`. A compute node that has not answered does not block any level.
+    pub(super) fn of(
+        catalogue: &Catalogue,
+        nodes: impl Iterator<Item = NodeId>,
+        answers: &BTreeMap<NodeId, Support>,
+    ) -> Self {
+        let entry = |node: NodeId| {
+            let name = catalogue.node(node).map_or_else(|| node.to_string(), |it| it.name.clone());
+            let absent = Support { level: FeatureLevel::NEWEST, policy: LevelPolicy::Auto };
+            let support = answers.get(&node).copied();
+            (node, (name, support.or(catalogue.is_compute(node).then_some(absent))))
+        };
+        Self(nodes.map(entry).collect())
+    }
+
     /// The survey of nodes whose manual policy counts, and whose release does not.
     pub(super) fn holding<'a>(nodes: impl Iterator<Item = &'a Node>) -> Self {
         let holding = Support { level: FeatureLevel::NEWEST, policy: LevelPolicy::Manual };
