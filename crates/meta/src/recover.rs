@@ -167,11 +167,7 @@ pub async fn probe_voters(
             }
         });
     }
-    let mut answer = BTreeMap::new();
-    while let Some(answered) = asked.join_next().await {
-        answer.extend(answered.ok().flatten());
-    }
-    answer
+    asked.join_all().await.into_iter().flatten().collect()
 }
 
 /// The earliest time that [`rebuild`] may be given. An incarnation is derived from a wall clock, so

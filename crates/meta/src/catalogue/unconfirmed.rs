@@ -216,7 +216,7 @@ impl Catalogue {
         if let Some(held) = self.stripe(report.stripe) {
             return Ok(CommandOutcome::Volume(held.summary()));
         }
-        self.check_volume_limit()?;
+        self.check_room_for_stripes(1)?;
         let mut volume = self.volume_from_report(report, member);
         volume.epoch = volume.epoch.max(floor);
         check_size(volume.size_bytes)?;

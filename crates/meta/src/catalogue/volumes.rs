@@ -9,14 +9,10 @@ use holdfast_types::{
 };
 
 impl Catalogue {
-    /// Checks that the catalogue has room for another volume.
+    /// Checks that the catalogue has room for `more` stripes.
     ///
     /// # Errors
     /// The catalogue holds as many volumes as it can, including those that are being deleted.
-    pub fn check_volume_limit(&self) -> Result<(), Rejected> {
-        self.check_room_for_stripes(1)
-    }
-
     pub(super) fn check_room_for_stripes(&self, more: usize) -> Result<(), Rejected> {
         check_capacity(self.stripe_count() + more - 1, VOLUMES_MAX, "volumes")
     }

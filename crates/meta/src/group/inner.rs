@@ -332,11 +332,7 @@ impl GroupInner {
                     );
                 }
             }
-            self.status.send_if_modified(|held| {
-                let changed = *held != status;
-                *held = status;
-                changed
-            });
+            self.status.send_if_modified(|held| std::mem::replace(held, status) != *held);
             tokio::select! {
                 Ok(()) = metrics.changed() => {}
                 Ok(()) = cluster.changed() => {}

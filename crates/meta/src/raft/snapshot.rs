@@ -73,13 +73,8 @@ pub(crate) fn encode(state: &ReplicatedState) -> Vec<u8> {
         body.len() <= BODY_BYTES_MAX,
         "the snapshot body exceeds its size limit, which the catalogue's limits should prevent"
     );
-    let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
-    out.extend_from_slice(&MAGIC);
-    out.extend_from_slice(&version.to_le_bytes());
-    out.extend_from_slice(&(body.len() as u32).to_le_bytes());
-    out.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
-    out.extend_from_slice(&body);
-    out
+    let words = [version, body.len() as u32, crc32fast::hash(&body)].map(u32::to_le_bytes);
+    [&MAGIC, words.as_flattened(), &body].concat()
 }
 
 /// The state in `snapshot`.

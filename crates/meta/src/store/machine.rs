@@ -70,13 +70,9 @@ impl StateMachine {
     }
 
     fn publish(&self) {
-        self.catalogue.send_if_modified(|held| {
-            let changed = !Arc::ptr_eq(held, &self.state.catalogue);
-            if changed {
-                *held = self.state.catalogue.clone();
-            }
-            changed
-        });
+        let new = &self.state.catalogue;
+        self.catalogue
+            .send_if_modified(|held| !Arc::ptr_eq(&std::mem::replace(held, new.clone()), new));
         if let Some(last) = self.state.last {
             self.applied.send_replace(last.index);
         }

@@ -27,11 +27,7 @@ pub(super) enum ValueError {
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let body = codec::encode(value);
-    let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
-    out.push(VERSION);
-    out.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
-    out.extend_from_slice(&body);
-    out
+    [[VERSION].as_slice(), &crc32fast::hash(&body).to_le_bytes(), &body].concat()
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ValueError> {
