@@ -135,7 +135,7 @@ impl Cluster {
             shard,
             clock: Arc::new(clocks::ClusterClock::start()),
             events,
-            start: Arc::new(start::StartProgress::new()),
+            start: Arc::default(),
             work: Arc::default(),
             failures: Arc::default(),
             handovers: Arc::default(),

@@ -2,12 +2,11 @@
 
 use crate::repair::{observe_cluster, sharing::cost_warning};
 use holdfast_api::types::{
-    ApiResult, ChangeTags, ErrorBody, ErrorCode, MovePlan, PlannedMove, RebalanceCluster,
-    SetDiskLimits, StuckReplica,
+    ApiResult, ChangeTags, MovePlan, PlannedMove, RebalanceCluster, SetDiskLimits, StuckReplica,
 };
 use holdfast_cluster::{Cluster, api::errors, name_of};
 use holdfast_meta::{
-    BadTag, Catalogue, Command, FillLimits, TagOwner, Tags, Volume,
+    Catalogue, Command, FillLimits, TagOwner, Tags, Volume,
     repair_controller::{MoveReason, ProposedMove, preview},
 };
 use holdfast_types::{DriveId, NodeId, VolumeId};
@@ -15,8 +14,7 @@ use std::collections::BTreeSet;
 
 /// Parses the tags of a request.
 fn tags(words: &[String]) -> ApiResult<Tags> {
-    let tags = words.iter().map(|word| word.parse()).collect::<Result<_, BadTag>>();
-    tags.map_err(|bad| ErrorBody::new(ErrorCode::Invalid, bad.to_string(), ""))
+    words.iter().map(|word| errors::parse(word)).collect()
 }
 
 fn tag_change(owner: TagOwner, change: &ChangeTags) -> ApiResult<Command> {

@@ -19,7 +19,7 @@ use holdfast_cluster::{
 };
 use holdfast_engine::scrub::{PART_SLOTS, Scrub, ScrubStep, ScrubTotals, SnapshotSlots};
 use holdfast_io::crashsafe;
-use holdfast_local::{ScrubConfig, clock::now_s};
+use holdfast_local::{ScrubConfig, clock::now_s, data_dir::if_found};
 use holdfast_meta::{Catalogue, StripeRef};
 use holdfast_types::StripeId;
 use parking_lot::Mutex;
@@ -57,11 +57,8 @@ pub struct ScrubSchedule {
 impl ScrubSchedule {
     /// Loads the results of earlier runs, and ignores content that cannot be parsed.
     pub fn load(file: PathBuf) -> io::Result<Self> {
-        let held = match std::fs::read(&file) {
-            Ok(bytes) => parse(&String::from_utf8_lossy(&bytes)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
-            Err(error) => return Err(error),
-        };
+        let bytes = if_found(std::fs::read(&file))?.unwrap_or_default();
+        let held = parse(&String::from_utf8_lossy(&bytes));
         let (file, records) = (Arc::new(file), Arc::new(Mutex::new(held)));
         let (requested, unfinished, woken) = Default::default();
         Ok(Self { file, records, requested, unfinished, woken })

@@ -6,6 +6,7 @@ use super::{Cluster, REPORT_MAX, Scope, name_of, runner::Retry};
 use crate::peer::{
     ClaimState, PeerQuery, PeerResponse, ReservedQuery, Room, SpaceClaim, SpaceQuery, SpaceResponse,
 };
+use futures_util::future::join_all;
 use holdfast_meta::{Catalogue, Command, FeatureLevel, Rejected, Volume, placement::margin_bytes};
 use holdfast_replica::ClaimPurpose;
 use holdfast_types::{DiskId, DriveId, NodeId, VolumeId, size};
@@ -14,7 +15,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
-use tokio::task::JoinSet;
 
 /// How long a claim waits for a busy node, or for an allocation, which then continues by itself.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -70,18 +70,15 @@ impl Claims {
         cluster: &Cluster,
         query: fn(SpaceClaim) -> ReservedQuery,
     ) -> BTreeMap<DriveId, ClaimState> {
-        let mut asked = JoinSet::new();
-        for (node, claim) in self.0.clone() {
-            let (cluster, drive) = (cluster.clone(), claim.drive);
+        let ask = |(node, claim): (NodeId, SpaceClaim)| async move {
+            let drive = claim.drive;
             let query = PeerQuery::SharedSpace(SpaceQuery::Reserved(query(claim)));
-            asked.spawn(async move {
-                match cluster.query(node, query, REPORT_MAX).await {
-                    Ok(PeerResponse::SharedSpace(SpaceResponse::Claim(state))) => (drive, state),
-                    _ => (drive, ClaimState::Unknown),
-                }
-            });
-        }
-        asked.join_all().await.into_iter().collect()
+            match cluster.query(node, query, REPORT_MAX).await {
+                Ok(PeerResponse::SharedSpace(SpaceResponse::Claim(state))) => (drive, state),
+                _ => (drive, ClaimState::Unknown),
+            }
+        };
+        join_all(self.0.clone().into_iter().map(ask)).await.into_iter().collect()
     }
 
     /// Returns the space at once, because the change has failed.

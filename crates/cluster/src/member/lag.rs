@@ -44,13 +44,10 @@ impl Cluster {
     /// empty if this node lags too, because the group may then lack a leader.
     pub async fn lagging_among(&self, nodes: Vec<NodeId>) -> BTreeSet<NodeId> {
         let question = PeerQuery::Diagnostics(DiagnosticsQuery::CatalogueLags);
-        let mut lagging = BTreeSet::new();
-        for (node, answer) in self.query_each(nodes, question, REPORT_MAX).await {
-            if let Ok(PeerResponse::Diagnostics(DiagnosticsResponse::CatalogueLags(true))) = answer
-            {
-                lagging.insert(node);
-            }
-        }
+        let lags = Ok(PeerResponse::Diagnostics(DiagnosticsResponse::CatalogueLags(true)));
+        let mut answers = self.query_each(nodes, question, REPORT_MAX).await;
+        answers.retain(|_, answer| *answer == lags);
+        let lagging = BTreeSet::from_iter(answers.into_keys());
         if lagging.contains(&self.me.id) { BTreeSet::new() } else { lagging }
     }
 }

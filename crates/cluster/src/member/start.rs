@@ -12,8 +12,9 @@ use tokio::sync::watch;
 const LOG_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The stages that follow the opening of the disks and the metadata store, in their order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
+    #[default]
     Enrolling,
     Joining,
     Formatting,
@@ -22,6 +23,7 @@ pub enum Stage {
     Up,
 }
 
+#[derive(Default)]
 pub struct StartProgress {
     stage: watch::Sender<Stage>,
     /// Why the last attempt in this stage has failed.
@@ -29,10 +31,6 @@ pub struct StartProgress {
 }
 
 impl StartProgress {
-    pub(super) fn new() -> Self {
-        Self { stage: watch::Sender::new(Stage::Enrolling), obstacle: Mutex::default() }
-    }
-
     pub fn stage(&self) -> Stage {
         *self.stage.borrow()
     }

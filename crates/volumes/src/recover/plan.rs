@@ -8,7 +8,7 @@ use super::{
     survey::{Blocks, Facts, StripeSurvey},
 };
 use holdfast_api::types::RecoverVolume;
-use holdfast_cluster::peer::NodeReport;
+use holdfast_cluster::{name_in, peer::NodeReport};
 use holdfast_meta::{Command, ProgressChange, Rejected};
 use holdfast_types::{HistoryId, NodeId, ReplicaId, StripeId, VolumeId};
 
@@ -125,7 +125,7 @@ pub(super) fn source<'a>(
     from: &str,
 ) -> Result<&'a SurvivingReplica, Refusal> {
     if let Some(node) = facts.engine.serving(stripe.record.id).filter(|_| !stripe.has_diverged()) {
-        return Err(Refusal::Served { node: facts.name_of(node) });
+        return Err(Refusal::Served { node: name_in(&facts.catalogue, node) });
     }
     if let LossVerdict::Intact(verdict) = &stripe.verdict {
         return Err(Refusal::NothingLost { verdict: verdict.clone() });

@@ -7,6 +7,7 @@ use super::{
     survey::{Blocks, Engine, Facts, StripeSurvey},
 };
 use holdfast_api::types::{Recovery, RemainingReplica};
+use holdfast_cluster::name_in;
 use holdfast_meta::Doubt;
 use holdfast_types::advice;
 
@@ -82,7 +83,7 @@ pub(super) fn notice(facts: &Facts, summary: String, blocks: Blocks, is_applied:
         notice += "; its node has not applied the recovery yet";
     }
     if let Engine::Silent(node) = facts.engine {
-        let node = facts.name_of(node);
+        let node = name_in(&facts.catalogue, node);
         notice += &format!("; {node}, where it is attached, does not answer: attach it elsewhere");
     }
     notice

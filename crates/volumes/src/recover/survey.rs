@@ -1,7 +1,7 @@
 //! The facts of a recovery, and the verdict on whether a stripe needs one. This module performs no I/O.
 
 use super::data_loss::{self, LossVerdict, SurvivingReplica};
-use holdfast_cluster::{name_in, peer::NodeReport};
+use holdfast_cluster::peer::NodeReport;
 use holdfast_meta::{Catalogue, Doubt, Stripe, StripeRef, Volume};
 use holdfast_types::{Epoch, NodeId, StripeId, VolumeId};
 use std::sync::Arc;
@@ -14,12 +14,6 @@ pub(super) struct Facts {
     pub(super) engine: Engine,
     /// The observed stripes, of which there is at least one.
     pub(super) stripes: Vec<StripeSurvey>,
-}
-
-impl Facts {
-    pub(super) fn name_of(&self, node: NodeId) -> String {
-        name_in(&self.catalogue, node)
-    }
 }
 
 /// The observed state of a volume's engine.
