@@ -7,6 +7,7 @@ use holdfast_meta::{MetaError, Rejected};
 use holdfast_replica::DiskStoreError;
 use holdfast_types::{DriveId, NodeId};
 use std::{io, path::PathBuf};
+use tokio::task::JoinError;
 
 /// Why a node does not start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -155,6 +156,15 @@ impl From<ShardGone> for NodeError {
     fn from(_: ShardGone) -> Self {
         let source = io::Error::other("its thread ended");
         Self::System { what: "a shard stopped unexpectedly", source }
+    }
+}
+
+impl From<JoinError> for NodeError {
+    fn from(error: JoinError) -> Self {
+        Self::System {
+            what: "an internal task of the node failed",
+            source: io::Error::other(error),
+        }
     }
 }
 

@@ -9,17 +9,16 @@ use holdfast_cluster::{
     Cluster, Scope,
     runner::{Controller, Jobs, Next, Retry, Schedule},
 };
-use holdfast_engine::runtime::DiskChangeError;
 use holdfast_io::{BackingFault, BackingFile, Disk};
 use holdfast_local::{
-    DiskConfig, NodeError, StoreConfig,
+    DiskConfig, StoreConfig,
     disks::{
         DiskInventory, DiskSize, UnopenedDisk, add_to_shards, await_answer,
         drive_without_first_part, log_disk, prepare_known,
     },
     known_disks::KnownDisks,
 };
-use holdfast_replica::{Drive, disk_ids_at, inspect::InspectError, inventory::left_on};
+use holdfast_replica::{Drive, disk_ids_at, inventory::left_on};
 use holdfast_types::DriveId;
 use plan::Response;
 use rustix::io::Errno;
@@ -44,18 +43,8 @@ pub(crate) struct DiskMonitor {
     pub(crate) known_disks: KnownDisks,
 }
 
-/// Why a disk that is present again cannot be opened.
-#[derive(Debug, thiserror::Error)]
-enum ReopenError {
-    #[error(transparent)]
-    Prepare(#[from] Box<NodeError>),
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error(transparent)]
-    Inspect(#[from] InspectError),
-    #[error(transparent)]
-    Add(#[from] Box<DiskChangeError<NodeError>>),
-}
+/// Why a disk that is present again cannot be opened. The monitor only logs it.
+type ReopenError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Each disk has at most one job, so a disk that hangs delays no other and takes one thread.
 struct DiskChecks {
@@ -252,7 +241,7 @@ impl DiskMonitor {
         // Opening blocks the shard and all its volumes, so another thread reads the disk first.
         let trial = spawn_blocking(move || {
             await_answer(&config.path, &store);
-            let prepared = prepare_known(&config, &store).map_err(Box::new)?;
+            let prepared = prepare_known(&config, &store)?;
             let log = log_disk(&store).ok().flatten().map(|log| &*log.path);
             let read = |part: io::Result<Box<dyn Disk>>| -> Result<(), ReopenError> {
                 left_on(&mut *part?)?;
@@ -263,11 +252,10 @@ impl DiskMonitor {
             if config.path.is_dir() || parts.iter().all(Result::is_err) {
                 parts.into_iter().collect::<Result<(), _>>()?;
             }
-            Ok::<_, ReopenError>((prepared.find_parts().map_err(Box::new)?, store))
+            Ok::<_, ReopenError>((prepared.find_parts()?, store))
         });
         let (prepared, store) = trial.await.map_err(io::Error::from)??;
-        let added = add_to_shards(&self.cluster.shard, prepared, &store, &self.disks, true).await;
-        Ok(added.map_err(Box::new)?)
+        Ok(add_to_shards(&self.cluster.shard, prepared, &store, &self.disks, true).await?)
     }
 }
 

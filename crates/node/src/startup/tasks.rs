@@ -50,10 +50,7 @@ impl Tasks {
             match self.0.join_next().await {
                 Some(Ok(Err(error))) => return error,
                 Some(Ok(Ok(()))) => {}
-                Some(Err(panic)) => {
-                    let what = "an internal task of the node failed";
-                    return NodeError::System { what, source: std::io::Error::other(panic) };
-                }
+                Some(Err(panic)) => return panic.into(),
                 None => std::future::pending().await,
             }
         }
