@@ -5,14 +5,8 @@ use std::{rc::Rc, time::Duration};
 
 /// A device wrapper that caps the timeout of every request.
 pub(crate) struct IoTimeoutDevice {
-    device: Rc<dyn BlockDevice>,
-    timeout: Duration,
-}
-
-impl IoTimeoutDevice {
-    pub(crate) fn new(device: Rc<dyn BlockDevice>, max_timeout: Duration) -> Self {
-        Self { device, timeout: max_timeout }
-    }
+    pub(crate) device: Rc<dyn BlockDevice>,
+    pub(crate) timeout: Duration,
 }
 
 impl BlockDevice for IoTimeoutDevice {
@@ -68,7 +62,7 @@ mod tests {
     #[test]
     fn the_timeout_of_a_request_is_capped_but_never_extended() {
         let recorder = Rc::new(Recorder::default());
-        let device = IoTimeoutDevice::new(recorder.clone(), Duration::from_secs(7));
+        let device = IoTimeoutDevice { device: recorder.clone(), timeout: Duration::from_secs(7) };
         let session = device.open();
         let requested = Duration::from_secs(1);
         for io_timeout in [None, Some(requested), Some(Duration::from_secs(60))] {

@@ -171,7 +171,7 @@ pub(crate) fn publish(
     let limited = |device| -> Rc<dyn BlockDevice> {
         match SHARD_EXPORTS.with_borrow(|all| all.io_timeout) {
             None => device,
-            Some(most) => Rc::new(IoTimeoutDevice::new(device, most)),
+            Some(timeout) => Rc::new(IoTimeoutDevice { device, timeout }),
         }
     };
     let (device, stripes) = (limited(device), stripes.into_iter().map(limited).collect());
