@@ -4,31 +4,22 @@ use crate::{
     diagnostics::{Diagnostics, api::SharedResults},
     metrics::Metrics,
 };
-use holdfast_cluster::{Cluster, security::Security};
-use holdfast_protect::backups::Backups;
-use holdfast_serving::portals::Portals;
+use holdfast_cluster::Cluster;
+use holdfast_serving::ServingContext;
 use std::sync::Arc;
 
 /// What views, conditions and metrics read, and what they remember between requests.
 pub struct HealthContext {
     pub(crate) cluster: Cluster,
-    pub(crate) security: Arc<Security>,
-    pub(crate) backups: Backups,
-    pub(crate) portals: Arc<Portals>,
+    pub(crate) serving: Arc<ServingContext>,
     pub diagnostics: Diagnostics,
     pub metrics: Metrics,
     pub(crate) shared: SharedResults,
 }
 
 impl HealthContext {
-    pub fn new(
-        cluster: Cluster,
-        security: Arc<Security>,
-        backups: Backups,
-        portals: Arc<Portals>,
-        diagnostics: Diagnostics,
-    ) -> Self {
+    pub fn new(serving: Arc<ServingContext>, diagnostics: Diagnostics) -> Self {
         let (metrics, shared) = Default::default();
-        Self { cluster, security, backups, portals, diagnostics, metrics, shared }
+        Self { cluster: serving.cluster.clone(), serving, diagnostics, metrics, shared }
     }
 }

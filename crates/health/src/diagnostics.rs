@@ -22,7 +22,7 @@ use holdfast_cluster::{
 };
 use holdfast_engine::runtime::ShardGone;
 use holdfast_local::{Config, disks::DiskInventory, space::FILE_SYSTEM_MAX};
-use holdfast_serving::{connection_limiter::ConnectionLimiter, iscsi_sessions, nvme_controllers};
+use holdfast_serving::{access_files, connection_limiter::ConnectionLimiter};
 use holdfast_types::DriveId;
 use parking_lot::Mutex;
 use shared::Shared;
@@ -145,8 +145,8 @@ impl Diagnostics {
             return Vec::new();
         }
         let read = spawn_blocking(move || {
-            let iscsi = secrets.and_then(|it| iscsi_sessions::credentials(&it).err());
-            let nvme = hosts.and_then(|it| nvme_controllers::read_hosts(&it).err());
+            let iscsi = secrets.and_then(|it| access_files::credentials(&it).err());
+            let nvme = hosts.and_then(|it| access_files::hosts(&it).err());
             let iscsi = iscsi.map(|error| ("iSCSI".to_owned(), error.to_string()));
             let nvme = nvme.map(|error| ("NVMe".to_owned(), error.to_string()));
             iscsi.into_iter().chain(nvme).collect()

@@ -110,7 +110,7 @@ impl Metrics {
         sources.leases(&mut page);
         sources.group(&mut page);
         sources.backups(cluster, &mut page);
-        sources.protection(&context.backups.registry.reports(None), &mut page);
+        sources.protection(&context.serving.backups.registry.reports(None), &mut page);
         sources.drills(cluster, &mut page);
         let survey = self.survey.lock().clone();
         if let Some(survey) = survey {

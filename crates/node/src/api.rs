@@ -61,7 +61,7 @@ impl ApiService {
             readiness: readiness::Readiness::new(context.cluster.clone()),
             cluster: context.cluster.clone(),
             health: context.health.clone(),
-            backups: context.backups.clone(),
+            backups: context.serving.backups.clone(),
             context,
             listeners,
             registered,

@@ -22,7 +22,7 @@ use std::net::SocketAddr;
 
 pub(crate) struct NodePeerHandler {
     pub(crate) context: NodeContext,
-    /// Serves restricted nodes. Incoming relays count towards its connection limit too.
+    /// Serves restricted nodes.
     pub(crate) acceptor: Acceptor,
 }
 
@@ -71,8 +71,6 @@ impl PeerHandler for NodePeerHandler {
         from: RelayOrigin,
         stripe: StripeId,
     ) -> BoxFuture<'_, ()> {
-        let (cluster, exports) = (&self.context.cluster, &self.context.exports);
-        let connections = &self.acceptor.control.connections;
-        Box::pin(relay::admit(cluster, exports, connections, stream, from, stripe))
+        Box::pin(relay::admit(&self.context.serving, stream, from, stripe))
     }
 }

@@ -1,12 +1,12 @@
 //! Accepts client connections. Negotiation runs on the control plane, and the socket then moves
 //! permanently to its volume's shard. The iSCSI-specific parts are in
-//! [`iscsi_sessions`](super::iscsi_sessions).
+//! `iscsi_sessions`.
 
 use crate::{
-    admission::{Admission, AdmissionControl, AdmissionPermit, RestrictedClient},
+    ServingContext,
+    admission::{Admission, AdmissionPermit, RestrictedClient},
     nvme_controllers::AdmittedHosts,
     partition_check::SectorSizeMismatches,
-    portals::Portals,
     shard_exports::{self, ConnectionTarget},
 };
 use futures_util::FutureExt as _;
@@ -26,7 +26,7 @@ use holdfast_frontend::{
 };
 use holdfast_io::net::{Address, DetachedStream, Listener, Stream};
 use holdfast_link::handshakes::{HandshakeLimiter, HandshakeSlot};
-use holdfast_local::IscsiConfig;
+use holdfast_local::{Config, IscsiConfig};
 use holdfast_types::StripeId;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::MissedTickBehavior};
@@ -49,9 +49,7 @@ pub enum ClientProtocol {
 /// Accepts connections until the node stops.
 #[derive(Clone)]
 pub struct Acceptor {
-    pub control: AdmissionControl,
-    pub(crate) portals: Arc<Portals>,
-    sector_mismatches: SectorSizeMismatches,
+    pub(crate) context: Arc<ServingContext>,
     handshakes: HandshakeLimiter,
     /// The time after which a waiting request fails.
     io_timeout: Option<Duration>,
@@ -62,23 +60,20 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
+    /// `nvme` is the node's NVMe listener, whose address is published for this machine's devices.
     pub fn new(
-        control: AdmissionControl,
-        portals: Arc<Portals>,
-        sector_mismatches: SectorSizeMismatches,
-        io_timeout: Option<Duration>,
-        iscsi: IscsiConfig,
-        nvme_hosts: AdmittedHosts,
+        context: Arc<ServingContext>,
+        config: &Config,
+        nvme: Option<&Listener>,
         stopped: watch::Receiver<bool>,
     ) -> Self {
+        let io_timeout = Duration::from_millis(config.timing.io_timeout_ms);
         Self {
-            control,
-            portals,
-            sector_mismatches,
+            context,
             handshakes: HandshakeLimiter::default(),
-            io_timeout,
-            iscsi,
-            nvme_hosts,
+            io_timeout: Some(io_timeout).filter(|it| !it.is_zero()),
+            iscsi: config.iscsi.clone(),
+            nvme_hosts: AdmittedHosts::new(config, nvme),
             nvme_controllers: Controllers::default(),
             stopped,
         }
@@ -87,8 +82,8 @@ impl Acceptor {
     /// Initialises each shard's client memory budget and starts its client monitor. This must be
     /// called before any volume is served.
     pub async fn monitor_clients(&self) -> Result<(), ShardGone> {
-        let (bytes, io_timeout) = (self.control.connections.client_bytes(), self.io_timeout);
-        let shards = &self.control.cluster.shard;
+        let (bytes, io_timeout) = (self.context.connections.client_bytes(), self.io_timeout);
+        let shards = &self.context.cluster.shard;
         let memory = NodeMemory::new(bytes, shards.count(), PAYLOAD_BYTES_MAX as usize);
         let begin = move |_| async move {
             shard_exports::init(memory.pool(), io_timeout);
@@ -140,8 +135,8 @@ impl Acceptor {
         restricted: Option<RestrictedClient>,
     ) {
         let (is_restricted, limits) = (restricted.is_some(), HandshakeLimits::default());
-        let security = &self.control.security;
-        let admission = Admission::new(&self.control, &slot, &stream, &peer).limited_to(restricted);
+        let security = &self.context.security;
+        let admission = Admission::new(&self.context, &slot, &stream, &peer).limited_to(restricted);
         let (required, is_local_peer) = (clients::needs_tls(security, &peer), peer.is_local());
         let peer = peer.to_string();
         let upgraded =
@@ -180,18 +175,18 @@ impl Acceptor {
             clients::watch(security, &stream);
         }
         let (socket, stripe) = (stream.detach(), permit.presence.stripe);
-        let mismatches = self.sector_mismatches.clone();
+        let mismatches = self.context.sector_mismatches.clone();
         let serve = move |shard| async move {
             serve_here(&shard, &permit, socket, negotiated, &peer, &mismatches).await;
             drop(permit);
         };
-        spawn_on_shard(&self.control.cluster, stripe, "connection", serve).await;
+        spawn_on_shard(&self.context.cluster, stripe, "connection", serve).await;
     }
 
     /// Closes every connection after its pending requests are answered. This waits at most
     /// `CLOSE_MAX` for clients that do not read their replies.
     pub async fn close_connections(&self) {
-        let closing = self.control.cluster.shard.each(|_| async {
+        let closing = self.context.cluster.shard.each(|_| async {
             let all = shard_exports::all_connections();
             all.iter().for_each(Connections::stop);
             for connections in &all {

@@ -2,18 +2,14 @@
 //! connection slot and a volume that is serving. Any other client is told why it was refused.
 
 use crate::{
-    attach_failures::AttachFailures,
-    clients::{ClientHost, ClientRegistry, ConnectionGuard},
-    connection_limiter::{ConnectionLimiter, LimitReached},
+    ServingContext,
+    clients::{ClientHost, ConnectionGuard},
+    connection_limiter::LimitReached,
     export_name::{ExportLookup, ExportSelector},
-    exports::{self, ExportList},
-    unavailability,
+    exports, unavailability,
 };
 use holdfast_api::AuditEvent;
-use holdfast_cluster::{
-    Cluster, name_of,
-    security::{Security, clients::ClientCertificate},
-};
+use holdfast_cluster::{name_of, security::clients::ClientCertificate};
 use holdfast_frontend::{ClientRefusal, Export, Exports};
 use holdfast_io::net::{Address, Stream};
 use holdfast_link::handshakes::{HandshakeSlot, HandshakeTicket};
@@ -36,17 +32,6 @@ use tokio::{
 const SERVED_WAIT: Duration = Duration::from_secs(10);
 /// The interval at which a volume that is not serving yet is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The handles that decide whether a client may open a volume. Cloned handles share the same state.
-#[derive(Clone)]
-pub struct AdmissionControl {
-    pub cluster: Cluster,
-    pub security: Arc<Security>,
-    pub exports: ExportList,
-    pub clients: ClientRegistry,
-    pub failures: AttachFailures,
-    pub connections: ConnectionLimiter,
-}
 
 /// Why a client is refused. The client receives the text.
 #[derive(Debug, thiserror::Error)]
@@ -91,7 +76,7 @@ struct ResolvedExport {
 
 /// One client's view of the exports during its handshake.
 pub(crate) struct Admission {
-    control: AdmissionControl,
+    context: Arc<ServingContext>,
     ticket: HandshakeTicket,
     /// The peer address, formatted for the log.
     peer: String,
@@ -115,13 +100,13 @@ struct AdmissionState {
 
 impl Admission {
     pub(crate) fn new(
-        control: &AdmissionControl,
+        context: &Arc<ServingContext>,
         slot: &HandshakeSlot,
         stream: &Stream,
         peer: &Address,
     ) -> Self {
         Self {
-            control: control.clone(),
+            context: context.clone(),
             ticket: slot.ticket(),
             peer: peer.to_string(),
             machine: ClientHost::of(stream, peer),
@@ -144,7 +129,7 @@ impl Admission {
     /// Whether this client must put the attachment number in the export name. A node that became an
     /// NVMe path requires the number, and only NVMe hosts can supply it in another way.
     fn needs_number(&self, volume: &Volume) -> bool {
-        !self.names_attachment && volume.nvme_paths.contains(&self.control.cluster.me.id)
+        !self.names_attachment && volume.nvme_paths.contains(&self.context.cluster.me.id)
     }
 
     /// Returns the permit if the client was admitted.
@@ -154,7 +139,7 @@ impl Admission {
 
     /// Builds an audit event for an action of this client.
     pub(crate) fn audit_event(&self, what: String) -> AuditEvent {
-        let cluster = &self.control.cluster;
+        let cluster = &self.context.cluster;
         let owner = |it: &ClientCertificate| {
             it.owner(cluster.catalogue().grants(), cluster.clock.read().reached_s())
         };
@@ -178,18 +163,18 @@ impl Admission {
         }
         let Some(certificate) = self.certificate.get() else { return Ok(false) };
         let source = volume.and_then(|id| catalogue.volume(id)?.view_origin()).map(|it| it.volume);
-        let now_s = self.control.cluster.clock.read().reached_s();
+        let now_s = self.context.cluster.clock.read().reached_s();
         let only_reads = |volume| certificate.only_reads(catalogue.grants(), volume, now_s);
         only_reads(volume).or_else(|_| only_reads(source))
     }
 
     async fn evaluate(&self, export: &Export) -> Result<(Export, AdmissionPermit), Refusal> {
-        let slot = self.control.connections.enter().await?;
+        let slot = self.context.connections.enter().await?;
         // This wait is the node's delay, not the client's, so others may use the handshake slot
         // meanwhile.
         let _aside = self.ticket.suspend_handshake();
         let (volume, by, export) = self.served(&export.name).await?;
-        let (presence, machines) = self.control.clients.enter(volume, self.machine);
+        let (presence, machines) = self.context.clients.enter(volume, self.machine);
         if let Some(machines) = machines.filter(|_| !export.geometry.read_only) {
             let machines: Vec<String> = machines.iter().map(ToString::to_string).collect();
             tracing::warn!(
@@ -199,17 +184,17 @@ impl Admission {
                  them corrupts any file system that is not a cluster file system"
             );
         }
-        if self.control.security.gate.is_secure() {
+        if self.context.security.gate.is_secure() {
             let how = if export.geometry.read_only { ", read-only" } else { "" };
             let event = self.audit_event(format!("open volume {}{how}", export.name));
-            self.control.security.audit.opened(event);
+            self.context.security.audit.opened(event);
         }
         Ok((export, AdmissionPermit { volume, attachment: by, _slot: slot, presence }))
     }
 
     /// Waits until the volume is serving, and returns its export.
     async fn served(&self, name: &str) -> Result<(VolumeId, AttachmentNo, Export), Refusal> {
-        let AdmissionControl { cluster, exports, failures, .. } = &self.control;
+        let ServingContext { cluster, exports, .. } = &*self.context;
         let mut changes = exports.changes();
         let until = Instant::now() + SERVED_WAIT;
         loop {
@@ -218,7 +203,7 @@ impl Admission {
                 return Err(Refusal::NotFound(self.not_found_reason(name)));
             };
             let volume = here.volume.id;
-            let obstacle = unavailability::reason(cluster, failures, volume).await;
+            let obstacle = unavailability::reason(&self.context, volume).await;
             let obstacle = match (obstacle, exports.get(volume, here.attachment)) {
                 (None, Some(mut export)) => {
                     export.geometry.read_only |=
@@ -240,7 +225,7 @@ impl Admission {
     /// Resolves an export name, if this node should serve it.
     fn here(&self, name: &str) -> Option<ResolvedExport> {
         let asked = ExportSelector::parse(name)?;
-        let catalogue = self.control.cluster.catalogue();
+        let catalogue = self.context.cluster.catalogue();
         let ExportLookup::Valid(volume) = asked.look_up(&catalogue) else { return None };
         if asked.attachment.is_none() && self.needs_number(volume) {
             return None;
@@ -253,7 +238,7 @@ impl Admission {
     /// Waits until the local catalogue knows the requested attachment or has passed a read barrier.
     /// Returns `false` on timeout.
     async fn sync_catalogue(&self, asked: &ExportSelector) -> bool {
-        let meta = &self.control.cluster.meta;
+        let meta = &self.context.cluster.meta;
         let mut catalogues = meta.catalogue();
         let is_known = |now: &Arc<Catalogue>| asked.look_up(now) != ExportLookup::AttachmentUnknown;
         let either = async {
@@ -281,8 +266,8 @@ impl Admission {
             }
             Some(volume @ Volume { attached: Some(attached), .. }) => {
                 let now = catalogue.attachment_no(volume.id);
-                let node = name_of(&self.control.cluster, attached.node);
-                let at = self.control.cluster.nbd_uri(attached.node, name.as_str());
+                let node = name_of(&self.context.cluster, attached.node);
+                let at = self.context.cluster.nbd_uri(attached.node, name.as_str());
                 let at = at.map(|uri| format!(", at {uri}")).unwrap_or_default();
                 format!("the volume is attached to node {node} by attachment {now}{at}")
             }
@@ -292,7 +277,7 @@ impl Admission {
 
     /// Whether this client has read-only access, or `None` if it may not open the volume here.
     fn is_read_only(&self, catalogue: &Catalogue, volume: &Volume) -> Option<bool> {
-        let (attached, me) = (volume.attached?, self.control.cluster.me.id);
+        let (attached, me) = (volume.attached?, self.context.cluster.me.id);
         let relays = self.restricted.is_none() && volume.relays.contains(&me);
         let here = attached.node == me || relays;
         // A restricted node keeps writing when its engine fails over to a reader.
@@ -305,9 +290,9 @@ impl Admission {
 impl Exports for Admission {
     /// Lists exports from the catalogue, which a restarted node has before it serves any volume.
     fn list(&self) -> Vec<Export> {
-        let catalogue = self.control.cluster.catalogue();
+        let catalogue = self.context.cluster.catalogue();
         let export = |volume| Some(exports::export(volume, self.is_read_only(&catalogue, volume)?));
-        let here = catalogue.volumes_on(self.control.cluster.me.id);
+        let here = catalogue.volumes_on(self.context.cluster.me.id);
         let mut all = Vec::from_iter(here.filter(|it| !self.needs_number(it)).filter_map(export));
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
@@ -328,18 +313,18 @@ impl Exports for Admission {
         if name.is_empty() && !self.list().is_empty() {
             return Ok(());
         }
-        let catalogue = self.control.cluster.catalogue();
+        let catalogue = self.context.cluster.catalogue();
         let volume = ExportSelector::parse(name).and_then(|asked| catalogue.by_name(&asked.name));
         let Err(error) = self.only_reads(&catalogue, volume.map(|it| it.id)) else { return Ok(()) };
         let (event, reason) =
             (self.audit_event(format!("open volume {name}")), String::from(error));
-        self.control.security.audit.refused(event, &reason);
+        self.context.security.audit.refused(event, &reason);
         Err(ClientRefusal(reason))
     }
 
     fn may_be_stale(&self, name: &str) -> bool {
         let Some(asked) = ExportSelector::parse(name) else { return false };
-        asked.look_up(&self.control.cluster.catalogue()) == ExportLookup::AttachmentUnknown
+        asked.look_up(&self.context.cluster.catalogue()) == ExportLookup::AttachmentUnknown
             && self.refreshed(name).is_none()
     }
 
@@ -358,7 +343,7 @@ impl Exports for Admission {
                  exactly one volume"
                 .to_owned();
         }
-        let cluster = &self.control.cluster;
+        let cluster = &self.context.cluster;
         let (catalogue, me) = (cluster.catalogue(), &cluster.me.name);
         let asked = ExportSelector::parse(name);
         let lookup = asked.as_ref().map(|asked| (asked, asked.look_up(&catalogue)));

@@ -9,19 +9,15 @@ mod plan;
 mod serving;
 mod supervisor;
 
-pub use supervisor::{AttachmentHandles, AttachmentSupervisor};
+pub use supervisor::AttachmentSupervisor;
 
-use crate::{
-    attach_failures::AttachFailures,
-    exports::{self, ExportList},
-    handover, relay, reservations, shard_exports,
-};
+use crate::{ServingContext, exports, handover, relay, reservations, shard_exports};
 use failure::AttachFailure;
 use holdfast_block::BlockDevice;
 use holdfast_cluster::{
     Cluster,
     runner::{Controller, Next, Schedule},
-    security::{Security, volume_keys::CachedVolumeKey},
+    security::volume_keys::CachedVolumeKey,
 };
 use holdfast_engine::{
     core::QosConfig,
@@ -31,7 +27,7 @@ use holdfast_engine::{
 use holdfast_meta::{LifecyclePhase, Volume};
 use holdfast_protect::{
     backups::{
-        Backups, EngineTransfers,
+        EngineTransfers,
         restore_gate::{GateLink, RestoreGate},
     },
     snapshots::{intents, local::LocalEngine},
@@ -50,10 +46,7 @@ const RETRY_MAX: Duration = Duration::from_secs(2);
 /// One volume's task.
 struct AttachmentTask {
     cluster: Cluster,
-    security: Arc<Security>,
-    backups: Backups,
-    exports: ExportList,
-    failures: AttachFailures,
+    context: Arc<ServingContext>,
     volume: VolumeId,
     desired: watch::Receiver<Option<DesiredAttachment>>,
     touched: watch::Receiver<()>,
@@ -106,7 +99,7 @@ impl Controller for AttachmentTask {
 impl AttachmentTask {
     /// Returns when the engine stops, or has to be replaced.
     async fn serve(&mut self, serving: RunningEngine, transfers: EngineTransfers) {
-        self.failures.set_waiting(self.volume, None);
+        self.context.failures.set_waiting(self.volume, None);
         let (cluster, touched) = (self.cluster.clone(), self.touched.clone());
         let (volume, epoch, access) = (self.volume, serving.volume.epoch, serving.access);
         let has_stopped = tokio::select! {
@@ -116,7 +109,7 @@ impl AttachmentTask {
             () = epoch::revoked(&cluster, volume, epoch, touched.clone()) => false,
             has_stopped = serving::follow(self, serving) => has_stopped,
         };
-        self.exports.withdraw(volume);
+        self.context.exports.withdraw(volume);
         if has_stopped {
             self.report_stop(epoch).await;
         }
@@ -124,7 +117,7 @@ impl AttachmentTask {
 
     fn note_failure(&self, failure: &AttachFailure) {
         let reason = failure.to_string();
-        if self.failures.set_waiting(self.volume, Some(failure.obstacle())) {
+        if self.context.failures.set_waiting(self.volume, Some(failure.obstacle())) {
             self.record_event(&format!("is not served yet: {reason}"));
             tracing::warn!(volume = %self.volume, reason, "volume is not served yet");
         }
@@ -136,7 +129,7 @@ impl AttachmentTask {
             self.cluster.record_last_progress().await;
         }
         self.detach().await;
-        self.failures.set_waiting(self.volume, None);
+        self.context.failures.set_waiting(self.volume, None);
         let volume = self.volume;
         let close = move |_| async move {
             shard_exports::close(volume);
@@ -163,7 +156,7 @@ impl AttachmentTask {
             tracing::debug!(volume = %self.volume, %reason, "cannot pause the engine; stopping it anyway");
         }
         self.detach().await;
-        self.failures.set_waiting(self.volume, None);
+        self.context.failures.set_waiting(self.volume, None);
         for stripe in self.volume.stripes().skip(1) {
             self.cluster.shard.assign(stripe, None).await;
         }
@@ -177,7 +170,7 @@ impl AttachmentTask {
             let geometry = exports::export(&volume, read_only).geometry;
             let relayed = relay::relay_to(&self.cluster, volume.id, engine, geometry, attachment);
             let Ok(()) = relayed.await else { return };
-            self.exports.publish(&volume, read_only, attachment);
+            self.context.exports.publish(&volume, read_only, attachment);
             let changed = tokio::select! {
                 () = reservations::follow(&self.cluster, volume.id, None, self.touched.clone()) => return,
                 changed = self.desired.changed() => changed,
@@ -187,7 +180,7 @@ impl AttachmentTask {
                 return std::future::pending().await;
             }
         }
-        self.exports.withdraw(self.volume);
+        self.context.exports.withdraw(self.volume);
         let _ = relay::switch_to_local_engine(&self.cluster, self.volume).await;
     }
 
@@ -208,7 +201,7 @@ impl AttachmentTask {
         handover::wait_for_release(&self.cluster, self.volume).await;
         let for_clients = wanted.access != AttachMode::Maintenance;
         let has_data = for_clients || self.wait_for_transfer().await;
-        let encryption = self.key.for_engine(&self.security, self.volume, has_data).await?;
+        let encryption = self.key.for_engine(&self.context.security, self.volume, has_data).await?;
         let Some(epoch) = self.acquire_epoch().await? else { return Ok(None) };
         // An earlier catalogue may lack restore progress that the previous engine recorded.
         let catalogue = self.await_grant(epoch).await;
@@ -232,7 +225,7 @@ impl AttachmentTask {
         let qos = (wanted.qos, wanted.read_zones.clone());
         self.set_qos(qos.clone()).await?;
         let serving = RunningEngine::new(held.clone(), wanted.access, qos);
-        let transfers = self.backups.prepare(held, has_data).await;
+        let transfers = self.context.backups.prepare(held, has_data).await;
         if let Some(attachment) = wanted.access.attachment() {
             // An engine must not serve clients before this node knows all earlier reservations.
             self.await_grant(epoch).await;
@@ -325,7 +318,7 @@ impl AttachmentTask {
 
     fn publish_export(&self, serving: &RunningEngine) {
         if let AttachMode::Clients { read_only, attachment } = serving.access {
-            self.exports.publish(&serving.volume, read_only, attachment);
+            self.context.exports.publish(&serving.volume, read_only, attachment);
         }
     }
 

@@ -10,7 +10,7 @@ mod plan;
 
 pub(crate) use plan::is_attached_to;
 
-use crate::{exports::ExportList, relay, shard_exports};
+use crate::{ServingContext, relay, shard_exports};
 use holdfast_cluster::{
     Cluster, PROPOSE_MAX,
     runner::Retry,
@@ -74,12 +74,12 @@ pub(crate) enum Departure {
 /// Hands the engine of `epoch` over to `to`. On success, client I/O is still paused. On error, the
 /// engine has resumed.
 pub(crate) async fn hand_over(
-    cluster: &Cluster,
-    exports: &ExportList,
+    context: &ServingContext,
     volume: VolumeId,
     epoch: Epoch,
     to: NodeId,
 ) -> Result<Departure, HandoverError> {
+    let ServingContext { cluster, exports, .. } = context;
     check_target(cluster, volume, to).await?;
     // New clients are admitted during the checks, which may take seconds.
     exports.withdraw(volume);

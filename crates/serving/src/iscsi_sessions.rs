@@ -2,7 +2,9 @@
 //! permanently to its volume's shard.
 
 use crate::{
+    ServingContext,
     acceptor::{Acceptor, spawn_on_shard},
+    access_files,
     admission::Admission,
     portals, reservations, shard_exports,
 };
@@ -15,39 +17,17 @@ use holdfast_frontend::{
     },
     scsi::{SharedUnit, Unit, UnitIdentity},
 };
-use holdfast_io::{
-    net::{Address, DetachedStream, Stream},
-    text,
-};
+use holdfast_io::net::{Address, DetachedStream, Stream};
 use holdfast_link::handshakes::HandshakeSlot;
 use holdfast_types::VolumeId;
 use std::{
     net::{IpAddr, SocketAddr},
-    path::{Path, PathBuf},
+    path::PathBuf,
     pin::Pin,
     rc::Rc,
     sync::Arc,
 };
 use tokio::runtime::Handle;
-
-/// Reads the initiators' CHAP names and secrets from `file`.
-///
-/// # Errors
-/// The file cannot be read or parsed.
-pub fn credentials(file: &Path) -> Result<Credentials, SecretsError> {
-    let text =
-        text::read_promptly(file).map_err(|error| SecretsError::Read(file.to_owned(), error))?;
-    Credentials::parse(&text).map_err(|error| SecretsError::Parse(file.to_owned(), error))
-}
-
-/// Why the file with the initiators' secrets cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum SecretsError {
-    #[error("cannot read {path}: {1}", path = .0.display())]
-    Read(PathBuf, std::io::Error),
-    #[error("{path}: {1}", path = .0.display())]
-    Parse(PathBuf, iscsi::BadCredentials),
-}
 
 /// One initiator's view of the targets.
 struct InitiatorTargets {
@@ -100,7 +80,7 @@ impl Targets for InitiatorTargets {
                 "the cluster is secure: initiators beyond loopback need --iscsi-secrets".to_owned(),
             ));
         }
-        let secrets = self.secrets.as_deref().map(credentials);
+        let secrets = self.secrets.as_deref().map(access_files::credentials);
         secrets.transpose().map_err(|it| ClientRefusal(it.to_string()))
     }
 }
@@ -113,10 +93,10 @@ impl Acceptor {
         peer: Address,
         mut slot: HandshakeSlot,
     ) {
-        let admission = Admission::new(&self.control, &slot, &stream, &peer);
+        let admission = Admission::new(&self.context, &slot, &stream, &peer);
         let portal_ip = stream.local_ip();
         let is_unauthenticated = !peer.is_local() && self.iscsi.secrets.is_none();
-        let lacks_secret = is_unauthenticated && self.control.security.gate.is_secure();
+        let lacks_secret = is_unauthenticated && self.context.security.gate.is_secure();
         let peer = peer.to_string();
         let login = async {
             let visible = self.initiator_targets(admission, portal_ip, lacks_secret).await;
@@ -139,10 +119,10 @@ impl Acceptor {
         let Some(permit) = admission.into_permit() else { return };
         let (volume, stripe) = (permit.volume, permit.presence.stripe);
         if is_unauthenticated {
-            self.control.security.exposure.track_unauthenticated(&peer, &stream);
+            self.context.security.exposure.track_unauthenticated(&peer, &stream);
         }
         let (socket, removable) = (stream.detach(), self.iscsi.removable);
-        let (cluster, control) = (self.control.cluster.clone(), Handle::current());
+        let (cluster, control) = (self.context.cluster.clone(), Handle::current());
         let serve = move |shard: Shard| async move {
             let make = |target, port, shared| {
                 let identity = UnitIdentity { volume, target, port, removable };
@@ -153,7 +133,7 @@ impl Acceptor {
             serve_here(&shard, volume, socket, *negotiated, &peer, make).await;
             drop(permit);
         };
-        spawn_on_shard(&self.control.cluster, stripe, "session", serve).await;
+        spawn_on_shard(&self.context.cluster, stripe, "session", serve).await;
     }
 
     async fn initiator_targets(
@@ -162,15 +142,16 @@ impl Acceptor {
         portal_ip: Option<IpAddr>,
         lacks_secret: bool,
     ) -> InitiatorTargets {
-        self.portals.refresh(&self.control.cluster).await;
-        let (cluster, catalogue) = (&self.control.cluster, self.control.cluster.catalogue());
+        let ServingContext { cluster, portals, .. } = &*self.context;
+        portals.refresh(cluster).await;
+        let catalogue = cluster.catalogue();
         let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
         let mut targets: Vec<Target> = attached
-            .map(|volume| portals::target(&self.portals, cluster.me.id, &catalogue, volume))
+            .map(|volume| portals::target(portals, cluster.me.id, &catalogue, volume))
             .collect();
         targets.sort_by(|a, b| a.name.cmp(&b.name));
         let group = portals::portal_group_tag(&catalogue, cluster.me.id);
-        if let (Some(port), Some(ip)) = (self.portals.own.wildcard_port, portal_ip) {
+        if let (Some(port), Some(ip)) = (portals.own.wildcard_port, portal_ip) {
             let own = targets.iter_mut().flat_map(|target| &mut target.portals);
             let address = SocketAddr::new(ip.to_canonical(), port).to_string();
             own.filter(|portal| portal.group == group)

@@ -7,18 +7,20 @@
 )]
 
 pub mod acceptor;
+pub mod access_files;
 pub mod admission;
 pub mod attach_failures;
 pub mod attachments;
 pub mod client_limits;
 pub mod clients;
 pub mod connection_limiter;
+mod context;
 pub mod export_name;
 pub mod exports;
 pub mod handover;
 mod io_timeout;
-pub mod iscsi_sessions;
-pub mod nvme_controllers;
+mod iscsi_sessions;
+mod nvme_controllers;
 pub mod nvme_paths;
 pub mod partition_check;
 pub mod portals;
@@ -26,3 +28,5 @@ pub mod relay;
 pub mod reservations;
 pub mod shard_exports;
 pub mod unavailability;
+
+pub use context::ServingContext;

@@ -2,7 +2,9 @@
 //! controller then move to the volume's shard.
 
 use crate::{
+    ServingContext,
     acceptor::{Acceptor, spawn_on_shard},
+    access_files,
     admission::{Admission, AdmissionPermit},
     handover::is_attached_here,
     nvme_paths::{self, PathState},
@@ -14,34 +16,27 @@ use holdfast_engine::runtime::Shard;
 use holdfast_frontend::{
     Exports as _,
     nvme::{
-        self, BadHosts, CloseReason, ConnectRefusal, ConnectedQueue, ControllerEnd,
-        DiscoveryRecord, HandshakeEnd, HostAccess, Hosts, LocalHost, Role, Subsystem, Subsystems,
-        VolumePath,
+        self, CloseReason, ConnectRefusal, ConnectedQueue, ControllerEnd, DiscoveryRecord,
+        HandshakeEnd, HostAccess, LocalHost, Role, Subsystem, Subsystems, VolumePath,
     },
 };
-use holdfast_io::{
-    net::{Address, Listener, Stream},
-    text,
-};
+use holdfast_io::net::{Address, Listener, Stream};
 use holdfast_link::handshakes::HandshakeSlot;
 use holdfast_local::Config;
 use holdfast_meta::FeatureLevel;
-use std::{
-    net::IpAddr,
-    path::{Path, PathBuf},
-};
+use std::{net::IpAddr, path::PathBuf};
 use tokio::runtime::Handle;
 
 /// The sources of the hosts that a node admits.
 #[derive(Clone)]
-pub struct AdmittedHosts {
+pub(crate) struct AdmittedHosts {
     file: Option<PathBuf>,
     local: Option<LocalHost>,
 }
 
 impl AdmittedHosts {
     /// Also publishes the credentials for this machine's devices, if the node serves NVMe.
-    pub fn new(config: &Config, listener: Option<&Listener>) -> Self {
+    pub(crate) fn new(config: &Config, listener: Option<&Listener>) -> Self {
         let local = listener.and_then(|listener| {
             let Address::Tcp(address) = listener.local_addr() else { return None };
             LocalHost::publish(&config.data_dir, *address)
@@ -67,21 +62,6 @@ impl AdmittedHosts {
     }
 }
 
-/// Why the allow-list of hosts is unusable. The message contains no secret.
-#[derive(Debug, thiserror::Error)]
-pub enum HostsFileError {
-    #[error("cannot read {0}: {1}")]
-    Unreadable(PathBuf, std::io::Error),
-    #[error("{0}: {1}")]
-    Invalid(PathBuf, BadHosts),
-}
-
-pub fn read_hosts(file: &Path) -> Result<Hosts, HostsFileError> {
-    let text = text::read_promptly(file)
-        .map_err(|error| HostsFileError::Unreadable(file.into(), error))?;
-    Hosts::parse(&text).map_err(|error| HostsFileError::Invalid(file.into(), error))
-}
-
 /// The subsystems as one connection sees them.
 struct Directory<'a> {
     cluster: &'a Cluster,
@@ -99,7 +79,7 @@ impl Subsystems for Directory<'_> {
         if let Some(local) = self.hosts.local(host_nqn) {
             return Ok(local.access());
         }
-        let hosts = self.hosts.file.as_deref().map(read_hosts);
+        let hosts = self.hosts.file.as_deref().map(access_files::hosts);
         let hosts = hosts.transpose().map_err(|it| ConnectRefusal::Unavailable(it.to_string()))?;
         let needs_secret = self.is_secure && !self.is_loopback;
         let remedy = match hosts.as_ref().map(|hosts| hosts.get(host_nqn)) {
@@ -124,7 +104,7 @@ impl Subsystems for Directory<'_> {
 impl Acceptor {
     /// Serves one connection of an NVMe host, until it ends or has moved to a shard.
     pub(crate) async fn serve_nvme(self, stream: Stream, peer: Address, mut slot: HandshakeSlot) {
-        let admission = Admission::new(&self.control, &slot, &stream, &peer).for_nvme();
+        let admission = Admission::new(&self.context, &slot, &stream, &peer).for_nvme();
         tokio::select! {
             () = until_stopped(self.stopped.clone()) => {}
             () = slot.lost() => tracing::debug!(%peer, "dropping a slow NVMe handshake because other connections are waiting"),
@@ -142,7 +122,7 @@ impl Acceptor {
             let end = nvme::serve_discovery(&mut stream, &queue, &records).await;
             return tracing::debug!(%peer, host, ?end, "NVMe discovery ended");
         };
-        let state = nvme_paths::open(&self.control.cluster, subsystem).await;
+        let state = nvme_paths::open(&self.context.cluster, subsystem).await;
         if self.nvme_hosts.is_told_of_end(&host, state) {
             let reason = "the attachment has ended; `holdfast volume show` prints the current NQN";
             tracing::info!(%peer, nqn = subsystem.nqn, reason, "NVMe host refused");
@@ -156,7 +136,7 @@ impl Acceptor {
             return nvme::refuse_as_busy(stream, &queue).await;
         };
         if !peer.is_local() && !queue.is_authenticated() {
-            self.control.security.exposure.track_unauthenticated(&peer.to_string(), &stream);
+            self.context.security.exposure.track_unauthenticated(&peer.to_string(), &stream);
         }
         let (subsystem, slot) = match role {
             Role::Admin(subsystem, slot) => (subsystem, Some(slot)),
@@ -165,7 +145,7 @@ impl Acceptor {
             Role::Discovery => unreachable!("discovery needs no admission"),
         };
         let (socket, volume, peer) = (stream.detach(), permit.volume, peer.to_string());
-        let (cluster, control) = (self.control.cluster.clone(), Handle::current());
+        let (cluster, control) = (self.context.cluster.clone(), Handle::current());
         let stripe = permit.presence.stripe;
         let serve = move |shard: Shard| async move {
             let stream = match socket.attach() {
@@ -186,7 +166,7 @@ impl Acceptor {
                 _ => tracing::warn!(peer, host, %volume, %reason, "NVMe controller terminated"),
             }
         };
-        spawn_on_shard(&self.control.cluster, stripe, "connection", serve).await;
+        spawn_on_shard(&self.context.cluster, stripe, "connection", serve).await;
     }
 
     /// Whether an ended attachment is reported by a refusal, and not by a controller without a namespace.
@@ -202,9 +182,9 @@ impl Acceptor {
         peer: &Address,
         admission: &Admission,
     ) -> Option<(Role, ConnectedQueue)> {
-        let security = &self.control.security;
+        let security = &self.context.security;
         let directory = Directory {
-            cluster: &self.control.cluster,
+            cluster: &self.context.cluster,
             hosts: &self.nvme_hosts,
             is_secure: security.gate.is_secure(),
             is_loopback: peer.is_local(),
@@ -222,13 +202,13 @@ impl Acceptor {
 
     /// Lists all paths. A node that listens on every address names the one that the host has used.
     async fn discovery_records(&self, local_ip: Option<IpAddr>) -> Vec<DiscoveryRecord> {
-        let (cluster, me) = (&self.control.cluster, self.control.cluster.me.id);
-        self.portals.refresh(cluster).await;
-        let catalogue = cluster.catalogue();
-        let paths = |volume| nvme_paths::announced(&self.portals, me, &catalogue, volume);
+        let ServingContext { cluster, portals, .. } = &*self.context;
+        portals.refresh(cluster).await;
+        let (catalogue, me) = (cluster.catalogue(), cluster.me.id);
+        let paths = |volume| nvme_paths::announced(portals, me, &catalogue, volume);
         let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
         let mut records: Vec<_> = attached.flat_map(paths).collect();
-        if let Some(ip) = local_ip.filter(|_| self.portals.own_nvme.wildcard_port.is_some()) {
+        if let Some(ip) = local_ip.filter(|_| portals.own_nvme.wildcard_port.is_some()) {
             let own = portals::portal_group_tag(&catalogue, me);
             for record in records.iter_mut().filter(|record| record.port_id == own) {
                 record.host = ip.to_canonical().to_string();

@@ -6,8 +6,7 @@
 mod uplink;
 
 use crate::{
-    acceptor::spawn_on_shard, connection_limiter::ConnectionLimiter, exports::ExportList,
-    handover::is_attached_to, reservations, shard_exports,
+    ServingContext, acceptor::spawn_on_shard, handover::is_attached_to, reservations, shard_exports,
 };
 use holdfast_block::{ArrivalOrder, BlockDevice, ClientIdentity, Geometry, StripedDevice, channel};
 use holdfast_cluster::{
@@ -270,15 +269,14 @@ fn negotiated(export: String, geometry: Geometry) -> Negotiated {
 
 /// Serves a node that relays a volume or a stripe whose engine is here.
 pub async fn admit(
-    cluster: &Cluster,
-    exports: &ExportList,
-    connections: &ConnectionLimiter,
+    context: &ServingContext,
     mut stream: Stream,
     origin: RelayOrigin,
     stripe: StripeId,
 ) {
+    let ServingContext { cluster, connections, .. } = context;
     let RelayOrigin { node: from, attachment, fence } = origin;
-    let export = match served_here(cluster, exports, from, stripe.volume()).await {
+    let export = match served_here(context, from, stripe.volume()).await {
         Ok(export) => export,
         Err(error) => return refuse(&mut stream, error.to_string()).await,
     };
@@ -328,11 +326,11 @@ async fn refuse(stream: &mut Stream, reason: String) {
 
 /// Waits until the volume's engine serves here and the catalogue lists `from` as a relay.
 async fn served_here(
-    cluster: &Cluster,
-    exports: &ExportList,
+    context: &ServingContext,
     from: NodeId,
     volume: VolumeId,
 ) -> Result<Export, RelayError> {
+    let ServingContext { cluster, exports, .. } = context;
     let mut changes = exports.changes();
     let until = Instant::now() + SERVED_WAIT;
     loop {

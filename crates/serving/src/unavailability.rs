@@ -1,6 +1,6 @@
 //! Explains why a volume is not being served, for refused clients and for status reports.
 
-use crate::{attach_failures::AttachFailures, relay};
+use crate::{ServingContext, relay};
 use holdfast_cluster::{
     Cluster, name_of,
     peer::{
@@ -13,11 +13,8 @@ use holdfast_types::{NodeId, VolumeId};
 use std::collections::BTreeSet;
 
 /// Returns why a volume that is attached here cannot serve I/O, or `None` if it can.
-pub(crate) async fn reason(
-    cluster: &Cluster,
-    failures: &AttachFailures,
-    volume: VolumeId,
-) -> Option<Obstacle> {
+pub(crate) async fn reason(context: &ServingContext, volume: VolumeId) -> Option<Obstacle> {
+    let cluster = &context.cluster;
     if let Some(is_connected) = relay::is_connected(cluster, volume).await {
         let text = "is waiting for the node that runs its engine";
         return (!is_connected).then(|| Obstacle::new(Starting, text));
@@ -25,9 +22,9 @@ pub(crate) async fn reason(
     let status =
         cluster.shard.each_stripe(volume, |shard, id| async move { shard.volume_status(id) }).await;
     match status.map(Option::<Vec<_>>::from_iter) {
-        Ok(Some(all)) => all.iter().find_map(|it| engine_reason(cluster, failures, it)),
+        Ok(Some(all)) => all.iter().find_map(|it| engine_reason(context, it)),
         Ok(None) => Some(match cluster.shard.status_of(Vec::new()).await {
-            Ok(shard) => no_engine_reason(cluster, failures, &shard, volume),
+            Ok(shard) => no_engine_reason(context, &shard, volume),
             Err(gone) => Obstacle::new(Engine, gone),
         }),
         Err(gone) => Some(Obstacle::new(Engine, gone)),
@@ -35,11 +32,8 @@ pub(crate) async fn reason(
 }
 
 /// Like `reason`, but based on the status of a running engine.
-pub fn engine_reason(
-    cluster: &Cluster,
-    failures: &AttachFailures,
-    status: &VolumeStatus,
-) -> Option<Obstacle> {
+pub fn engine_reason(context: &ServingContext, status: &VolumeStatus) -> Option<Obstacle> {
+    let ServingContext { cluster, failures, .. } = context;
     if status.state == StateName::Serving && status.has_lease && status.has_quorum {
         return None;
     }
@@ -70,11 +64,11 @@ pub fn engine_reason(
 
 /// Explains why a volume has no engine, such as between a failed attempt and its retry.
 pub fn no_engine_reason(
-    cluster: &Cluster,
-    failures: &AttachFailures,
+    context: &ServingContext,
     shard: &ShardStatus,
     volume: VolumeId,
 ) -> Obstacle {
+    let ServingContext { cluster, failures, .. } = context;
     let other =
         || failures.failure_reason(volume).unwrap_or(Obstacle::new(Starting, "is being attached"));
     let Some(known) = cluster.volume(volume) else { return other() };

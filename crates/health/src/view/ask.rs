@@ -34,7 +34,7 @@ impl ClusterView {
         if cluster.find_detours(may_need_detour(&states)).await {
             states = ask().await;
         }
-        context.portals.record(cluster.me.id, &states);
+        context.serving.portals.record(cluster.me.id, &states);
         let spaces = states.spaces();
         let full_parts =
             spaces.iter().filter(|it| it.free_bytes < FULL_BELOW_BYTES).map(|it| it.disk).collect();
@@ -57,7 +57,7 @@ impl ClusterView {
             silent_ms,
             unopened: context.diagnostics.disks.unopened(),
             fill_limits: cluster.rules.fill_limits,
-            portals: context.portals.clone(),
+            portals: context.serving.portals.clone(),
             tls: cluster.tls_policy(),
             trash_bytes: BTreeMap::new(),
             presence: BTreeMap::new(),

@@ -47,7 +47,7 @@ impl ClusterView {
         let mut ids = suspects::find(&context.cluster).await;
         ids.extend(also);
         let (lost_keys, catalogue) =
-            (context.security.lost_keys().await, context.cluster.catalogue());
+            (context.serving.security.lost_keys().await, context.cluster.catalogue());
         let keyless = catalogue.volumes().filter(|it| lost_keys.refusals(&catalogue, it).is_some());
         ids.extend(keyless.map(|it| it.id));
         let volumes: Vec<_> = ids.iter().filter_map(|id| catalogue.volume(*id)).collect();
@@ -144,7 +144,7 @@ impl ClusterView {
     }
 
     async fn with_conditions(self, context: &HealthContext, mut evidence: Evidence) -> Self {
-        let (cluster, lost_keys) = (&context.cluster, context.security.lost_keys().await);
+        let (cluster, lost_keys) = (&context.cluster, context.serving.security.lost_keys().await);
         for stripe in &mut evidence.volumes {
             let record = self.catalogue.volume(stripe.id.volume());
             if let Some(refusals) = record.and_then(|it| lost_keys.refusals(&self.catalogue, it)) {

@@ -36,7 +36,7 @@ pub(super) async fn raise(cluster: &Cluster, raise: RaiseLevel) -> ApiResult<Fea
 /// Fails while a standby waits whose release cannot run at the cluster's level. Such a standby does
 /// not check that itself, but it is ready only if this node is (ADR 0104).
 pub(super) async fn refuse_outdated_standby(context: &NodeContext) -> ApiResult<()> {
-    let (level, dir) = (context.cluster.meta.feature_level(), context.data_dir.clone());
+    let (level, dir) = (context.cluster.meta.feature_level(), context.config.data_dir.clone());
     let waiting = timeout(LOCK_TEST_MAX, spawn_blocking(move || Waiting::at(&dir))).await;
     if level < FeatureLevel::V8 || !matches!(waiting, Ok(Ok(Ok(Waiting::Unchecked)))) {
         return Ok(());

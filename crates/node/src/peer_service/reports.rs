@@ -95,7 +95,7 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
         PeerQuery::Snapshot { stripe, query } => {
             PeerResponse::Snapshot(snapshots::answer(cluster, stripe, query).await?)
         }
-        PeerQuery::ReadView { view, read } => context.backups.read_view(view, read).await?,
+        PeerQuery::ReadView { view, read } => context.serving.backups.read_view(view, read).await?,
         PeerQuery::RefreshReservations { volume } => {
             match reservations::catch_up(cluster, volume, 0).await {
                 Ok(()) => PeerResponse::Done,
@@ -107,7 +107,9 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
             let needs = shard.each(move |it| async move { it.node_is_stopping(node) }).await?;
             if needs.contains(&true) { PeerResponse::StillNeeded } else { PeerResponse::Done }
         }
-        PeerQuery::Backup(query) => PeerResponse::Transfers(context.backups.answer(query).await?),
+        PeerQuery::Backup(query) => {
+            PeerResponse::Transfers(context.serving.backups.answer(query).await?)
+        }
         PeerQuery::Diagnostics(query) => {
             PeerResponse::Diagnostics(context.health.diagnostics.answer(cluster, query).await?)
         }
@@ -173,8 +175,8 @@ fn usage(context: &NodeContext, volume: VolumeId) -> UsageReport {
         connections: client.connections as u64,
     };
     UsageReport {
-        clients: context.clients.of(volume).into_iter().map(shown).collect(),
-        notes: context.sector_mismatches.of(volume).into_iter().collect(),
+        clients: context.serving.clients.of(volume).into_iter().map(shown).collect(),
+        notes: context.serving.sector_mismatches.of(volume).into_iter().collect(),
     }
 }
 
@@ -200,12 +202,12 @@ pub(super) async fn report(
     only: Option<Vec<StripeId>>,
 ) -> Result<NodeReport, ShardGone> {
     let (shard, failed) = match only {
-        None => (context.cluster.shard.status().await?, context.attachments.waiting()),
+        None => (context.cluster.shard.status().await?, context.serving.failures.waiting()),
         Some(stripes) => {
             let shard = context.cluster.shard.status_of(stripes.clone()).await?;
             let mut volumes: Vec<_> = stripes.into_iter().map(StripeId::volume).collect();
             volumes.dedup();
-            volumes.retain(|volume| context.attachments.failure_reason(*volume).is_some());
+            volumes.retain(|volume| context.serving.failures.failure_reason(*volume).is_some());
             (shard, volumes)
         }
     };
@@ -224,14 +226,13 @@ fn unavailable_volumes(
     shard: &ShardStatus,
     failed: Vec<VolumeId>,
 ) -> Vec<(StripeId, Obstacle)> {
-    let (cluster, failures) = (&context.cluster, &context.attachments);
     let mut waiting = BTreeMap::new();
     for volume in failed {
-        let obstacle = unavailability::no_engine_reason(cluster, failures, shard, volume);
+        let obstacle = unavailability::no_engine_reason(&context.serving, shard, volume);
         waiting.insert(volume.first_stripe(), obstacle);
     }
     for engine in shard.volumes.iter().filter(|engine| engine.stopped.is_none()) {
-        if let Some(obstacle) = unavailability::engine_reason(cluster, failures, engine) {
+        if let Some(obstacle) = unavailability::engine_reason(&context.serving, engine) {
             waiting.insert(engine.volume, obstacle);
         }
     }
@@ -275,7 +276,7 @@ fn local_replicas(disk: &DiskStatus) -> impl Iterator<Item = ReplicaReport> {
 
 fn local_engine(context: &NodeContext, volume: &VolumeStatus) -> EngineReport {
     let counters = volume.counters;
-    let geometry = context.exports.geometry(volume.volume.volume());
+    let geometry = context.serving.exports.geometry(volume.volume.volume());
     let members = volume.members.iter().map(|copy| MemberReport {
         replica: copy.replica,
         node: copy.node,

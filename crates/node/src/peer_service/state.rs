@@ -45,11 +45,11 @@ pub(super) async fn gather(
         in_time(asked, Topic::Waits, || diagnostics.client_waits(cluster)),
     )?;
     let portals = || PortalAddresses {
-        iscsi: context.portals.own.address.clone(),
-        nvme: context.portals.own_nvme.address.clone(),
+        iscsi: context.serving.portals.own.address.clone(),
+        nvme: context.serving.portals.own_nvme.address.clone(),
     };
     let exposure = || context.security.exposure.warnings(context.security.gate.is_secure());
-    let transfers = || context.backups.registry.reports(None);
+    let transfers = || context.serving.backups.registry.reports(None);
     Ok(NodeState {
         report,
         spaces: spaces.unwrap_or_default(),

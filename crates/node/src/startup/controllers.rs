@@ -12,9 +12,9 @@ use holdfast_cluster::{
     ClockReader, PathReports, ProgressRecords, handovers::HandoverTracker, security::expiry,
 };
 use holdfast_io::waits::Dependency;
-use holdfast_local::{Config, DataDir, catalogue_backups};
+use holdfast_local::{DataDir, catalogue_backups};
 use holdfast_protect::{backups, snapshots};
-use holdfast_serving::attachments::{AttachmentHandles, AttachmentSupervisor};
+use holdfast_serving::attachments::AttachmentSupervisor;
 use holdfast_volumes::{
     earlier_minimum::EarlierMinimum, reconcile::Reconciler, repair::RepairController,
     scrub::Scrubber, trash,
@@ -25,20 +25,13 @@ use tokio::sync::watch;
 pub(super) fn spawn(
     tasks: &mut Tasks,
     node: &NodeContext,
-    config: &Config,
     data: &DataDir,
     registered: watch::Sender<bool>,
 ) {
-    let (cluster, transfers) = (|| node.cluster.clone(), || node.backups.clone());
-    let attachments = AttachmentSupervisor::new(AttachmentHandles {
-        cluster: cluster(),
-        security: node.security.clone(),
-        backups: node.backups.clone(),
-        exports: node.exports.clone(),
-        failures: node.attachments.clone(),
-    });
-    let (disks, placement) = (node.disks.clone(), node.placement.clone());
-    tasks.run(attachments);
+    let config = &node.config;
+    let (cluster, transfers) = (|| node.cluster.clone(), || node.serving.backups.clone());
+    let (disks, placement) = (node.disks.clone(), config.placement.clone());
+    tasks.run(AttachmentSupervisor::new(node.serving.clone()));
     tasks.spawn_fallible(Box::pin(Reconciler::new(cluster(), disks, placement, registered).run()));
     tasks.run(Scrubber::new(cluster(), node.scrubs.clone(), config.timing.scrub));
     let disk_monitor = DiskMonitor {

@@ -137,7 +137,7 @@ impl RunningNode {
         cluster.start.enter(Stage::Registering);
         self.acceptor.monitor_clients().await?;
         let registered = self.registered.clone();
-        controllers::spawn(&mut self.reconciling, context, config, &self.data, registered);
+        controllers::spawn(&mut self.reconciling, context, &self.data, registered);
         let meta = cluster.meta.clone();
         self.reconciling.spawn_fallible(Box::pin(async move {
             tokio::select! {
@@ -149,7 +149,7 @@ impl RunningNode {
             let acceptor = self.acceptor.clone();
             self.tasks.spawn(async move { acceptor.accept(listener, protocol).await });
         }
-        let finish = ready::finish(context, config, self.registered.subscribe());
+        let finish = ready::finish(context, self.registered.subscribe());
         let volume = tokio::select! {
             volume = finish => volume?,
             failed = self.reconciling.first_failure() => return Err(failed),
@@ -220,7 +220,7 @@ impl RunningNode {
         if cluster.shard.shutdown().await.is_err() {
             tracing::error!("a shard stopped unexpectedly; the next start recovers from its log");
         }
-        self.context.backups.drain().await;
+        self.context.serving.backups.drain().await;
         let ended = async { while self.tasks.0.join_next().await.is_some() {} };
         if timeout(TASKS_END_MAX, ended).await.is_err() {
             tracing::debug!("aborting unfinished API requests");

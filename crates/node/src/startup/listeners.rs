@@ -33,21 +33,14 @@ impl Listeners {
     pub(crate) async fn bind(config: &Config, data: &DataDir) -> Result<Self, NodeError> {
         let unix = config.nbd_socket.clone().unwrap_or_else(|| data.join("nbd.sock"));
         let mut nbd = vec![listen(&Address::Unix(unix), "--nbd-socket").await?];
-        if let Some(address) = config.nbd {
-            nbd.push(listen(&Address::Tcp(address), "--nbd").await?);
-        }
+        nbd.extend(listen_tcp(config.nbd, "--nbd").await?);
         let unix = data.join(holdfast_api::SOCKET_NAME);
         let mut api = vec![listen(&Address::Unix(unix), "--data-dir").await?];
         if let Some(group) = &config.socket_group {
             open_to_group(group, &[&nbd[0], &api[0]])?;
         }
-        if let Some(address) = config.api {
-            api.push(listen(&Address::Tcp(address), "--api").await?);
-        }
-        let peer = match config.listen {
-            Some(address) => Some(listen(&Address::Tcp(address), "--listen").await?),
-            None => None,
-        };
+        api.extend(listen_tcp(config.api, "--api").await?);
+        let peer = listen_tcp(config.listen, "--listen").await?;
         let iscsi =
             listen_if_set(config.iscsi.listen, config.iscsi.optional, "iSCSI", "--iscsi").await?;
         let nvme =
@@ -93,6 +86,15 @@ pub(super) fn advertised_peer(
     }
 }
 
+/// Binds the TCP `address` that `option` names, unless that listener is disabled.
+pub(super) async fn listen_tcp(
+    address: Option<SocketAddr>,
+    option: &'static str,
+) -> Result<Option<Listener>, NodeError> {
+    let Some(address) = address else { return Ok(None) };
+    listen(&Address::Tcp(address), option).await.map(Some)
+}
+
 /// Binds a frontend that can be disabled. If it is `optional`, a failure only disables it.
 async fn listen_if_set(
     address: Option<SocketAddr>,
@@ -100,14 +102,12 @@ async fn listen_if_set(
     protocol: &str,
     option: &'static str,
 ) -> Result<Option<Listener>, NodeError> {
-    let Some(address) = address else { return Ok(None) };
-    match Listener::bind(&Address::Tcp(address)).await {
-        Ok(listener) => Ok(Some(listener)),
-        Err(error) if optional => {
+    match listen_tcp(address, option).await {
+        Err(NodeError::Listen { source: error, .. }) if optional => {
             tracing::info!(%error, "volumes are not served over {protocol} ({option})");
             Ok(None)
         }
-        Err(source) => Err(NodeError::Listen { source, option }),
+        bound => bound,
     }
 }
 

@@ -37,15 +37,15 @@ pub(super) async fn open_all(
 
 async fn open(context: &NodeContext, candidate: CandidateDisk) -> Result<(), NodeError> {
     let level = context.cluster.meta.feature_level();
-    let (path, store) = (candidate.config.path.clone(), context.store.clone());
+    let (path, store) = (candidate.config.path.clone(), context.config.store.clone());
     let failed = |source| NodeError::DiskOpen { path: path.clone(), source };
     let divided = spawn_blocking(move || {
         let parts = disks::parts_of_new(&candidate.config, &store, level);
         disks::divide(candidate, &store, parts)
     });
     let drive = divided.await.map_err(|error| failed(error.into()))??;
-    let added =
-        disks::add_to_shards(&context.cluster.shard, drive, &context.store, &context.disks, false);
+    let (shards, store) = (&context.cluster.shard, &context.config.store);
+    let added = disks::add_to_shards(shards, drive, store, &context.disks, false);
     let id = added.await.map_err(|error| match error {
         DiskChangeError::Build(error) => error,
         error => failed(io::Error::other(error.to_string())),

@@ -1,13 +1,13 @@
 //! Checks settings against the machine, without opening the data directory or the disks.
 
-use super::listeners::advertised_peer;
+use super::listeners::{advertised_peer, listen_tcp};
 use holdfast_io::{BackendChoice, net::Address, open_disk};
 use holdfast_local::{
     Config, NodeError,
     disks::log_disk,
     listen::{listen, open_to_group},
 };
-use holdfast_serving::{iscsi_sessions, nvme_controllers};
+use holdfast_serving::access_files;
 
 /// Checks that a node could start with these settings, while its predecessor still has the data
 /// directory. The predecessor must listen on other TCP addresses, as it does in another pod.
@@ -25,18 +25,13 @@ pub async fn check_settings(config: &Config) -> Result<(), NodeError> {
         })?;
     }
     // The listeners stay open until the end, which detects two settings with the same port.
-    let mut listeners = Vec::new();
-    for (address, option) in [
-        (config.listen, "--listen"),
-        (config.api, "--api"),
-        (config.nbd, "--nbd"),
-        (config.iscsi.listen, "--iscsi"),
-        (config.nvme.listen, "--nvme"),
-    ] {
-        if let Some(address) = address {
-            listeners.push(listen(&Address::Tcp(address), option).await?);
-        }
-    }
+    let _listeners = [
+        listen_tcp(config.listen, "--listen").await?,
+        listen_tcp(config.api, "--api").await?,
+        listen_tcp(config.nbd, "--nbd").await?,
+        listen_tcp(config.iscsi.listen, "--iscsi").await?,
+        listen_tcp(config.nvme.listen, "--nvme").await?,
+    ];
     if config.nbd_socket.is_some() || config.socket_group.is_some() {
         // The predecessor may have the socket itself, so this binds one beside it.
         let socket = config.nbd_socket.clone().unwrap_or_else(|| config.data_dir.join("nbd"));
@@ -50,11 +45,11 @@ pub async fn check_settings(config: &Config) -> Result<(), NodeError> {
 /// instead of at the first login.
 pub(super) fn check_client_files(config: &Config) -> Result<(), NodeError> {
     if let Some(file) = &config.iscsi.secrets {
-        iscsi_sessions::credentials(file)
+        access_files::credentials(file)
             .map_err(|error| NodeError::Secrets { reason: error.to_string() })?;
     }
     if let Some(file) = &config.nvme.hosts {
-        nvme_controllers::read_hosts(file)
+        access_files::hosts(file)
             .map_err(|error| NodeError::NvmeHosts { reason: error.to_string() })?;
     }
     Ok(())

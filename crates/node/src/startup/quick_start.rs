@@ -28,11 +28,8 @@ pub(crate) fn check(catalogue: &Catalogue, wanted: Option<&VolumeConfig>) -> Res
 }
 
 /// Returns when the volume, if one is wanted, is served.
-pub(crate) async fn start(
-    context: &NodeContext,
-    wanted: Option<&VolumeConfig>,
-) -> Result<Option<ReadyVolume>, NodeError> {
-    let Some(wanted) = wanted else { return Ok(None) };
+pub(crate) async fn start(context: &NodeContext) -> Result<Option<ReadyVolume>, NodeError> {
+    let Some(wanted) = &context.config.volume else { return Ok(None) };
     refuse_foreign_disk(context).await?;
     let (cluster, name) = (&context.cluster, wanted.name.to_string());
     let failed =
@@ -55,8 +52,8 @@ pub(crate) async fn start(
         let attach = AttachVolume { node: None, read_only: false };
         attach::propose(cluster, &volume, &Expect::default(), &attach).await.map_err(failed)?;
     }
-    while context.exports.geometry(volume.id).is_none() {
-        if let Some(reason) = context.attachments.failure_reason(volume.id) {
+    while context.serving.exports.geometry(volume.id).is_none() {
+        if let Some(reason) = context.serving.failures.failure_reason(volume.id) {
             return Err(NodeError::Volume { name, reason: reason.to_string() });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -64,7 +61,8 @@ pub(crate) async fn start(
     let (size_bytes, logical_block_bytes) = (volume.size_bytes, volume.logical_block_bytes);
     // The catalogue is read again, because the target's portals depend on the new attachment.
     let catalogue = cluster.catalogue();
-    let (attached, own, me) = (catalogue.volume(volume.id), &context.portals, cluster.me.id);
+    let (attached, own, me) =
+        (catalogue.volume(volume.id), &context.serving.portals, cluster.me.id);
     let iscsi = attached.and_then(|it| uri::of_target(&portals::target(own, me, &catalogue, it)));
     let nvme = attached.and_then(|it| nvme_paths::describe(own, me, &catalogue, it));
     Ok(Some(ReadyVolume { name, size_bytes, logical_block_bytes, iscsi, nvme, created }))

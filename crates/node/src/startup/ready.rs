@@ -2,22 +2,21 @@
 
 use crate::context::NodeContext;
 use holdfast_cluster::{ReadyVolume, Stage, security::key_rotation};
-use holdfast_local::{Config, NodeError};
+use holdfast_local::NodeError;
 use tokio::sync::watch;
 
 /// Returns when the node serves all operations, and the quick start's volume if it has one.
 pub(super) async fn finish(
     context: &NodeContext,
-    config: &Config,
     mut registered: watch::Receiver<bool>,
 ) -> Result<Option<ReadyVolume>, NodeError> {
     // This cannot fail, because the node owns the sender.
     let _ = registered.wait_for(|registered| *registered).await;
-    if config.security.secure {
+    if context.config.security.secure {
         context.cluster.start.enter(Stage::Securing);
         key_rotation::renew(&context.security, 0).await?;
     }
     // The API opens first, because the volume may need an operator's command before it can serve.
     context.cluster.start.enter(Stage::Up);
-    super::quick_start::start(context, config.volume.as_ref()).await
+    super::quick_start::start(context).await
 }

@@ -148,7 +148,7 @@ impl AttachmentTask {
     /// Tries to hand the engine over to `to`, and returns whether that succeeded.
     async fn hand_over(&mut self, epoch: Epoch, to: NodeId) -> bool {
         let name = name_of(&self.cluster, to);
-        match handover::hand_over(&self.cluster, &self.exports, self.volume, epoch, to).await {
+        match handover::hand_over(&self.context, self.volume, epoch, to).await {
             Ok(departure) => {
                 tracing::info!(volume = %self.volume, node = name, "engine is moving to another node");
                 if departure == handover::Departure::HandedOver {

@@ -1,17 +1,15 @@
 //! Starts a task for each volume that this node serves, and wakes it when its volume changes.
 
 use super::{AttachmentTask, peers::LeasePeers};
-use crate::{attach_failures::AttachFailures, exports::ExportList};
+use crate::ServingContext;
 use holdfast_cluster::{
-    Cluster,
     changes::{ChangeTracker, Pass},
     runner::{self, Controller, Jobs, Next, Schedule},
-    security::{Security, volume_keys::CachedVolumeKey},
+    security::volume_keys::CachedVolumeKey,
     work::Work,
 };
 use holdfast_local::NodeError;
 use holdfast_meta::Catalogue;
-use holdfast_protect::backups::Backups;
 use holdfast_reconcile::DesiredAttachment;
 use holdfast_types::{Epoch, NodeId, VolumeId};
 use std::{
@@ -21,19 +19,9 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The handles that serving a volume needs. Cloned handles share the same state.
-#[derive(Clone)]
-pub struct AttachmentHandles {
-    pub cluster: Cluster,
-    pub security: Arc<Security>,
-    pub backups: Backups,
-    pub exports: ExportList,
-    pub failures: AttachFailures,
-}
-
 /// The attachment controller.
 pub struct AttachmentSupervisor {
-    handles: AttachmentHandles,
+    context: Arc<ServingContext>,
     /// The peers that the shard was last given.
     peers: Option<Vec<(NodeId, String)>>,
     lease_peers: LeasePeers,
@@ -53,11 +41,11 @@ struct TaskInputs {
 
 impl Controller for AttachmentSupervisor {
     fn schedule(&self) -> Schedule {
-        Schedule::on_change(self.handles.cluster.meta.catalogue()).or_on_signal(self.tasks.ended())
+        Schedule::on_change(self.context.cluster.meta.catalogue()).or_on_signal(self.tasks.ended())
     }
 
     async fn pass(&mut self) -> Next {
-        let cluster = self.handles.cluster.clone();
+        let cluster = self.context.cluster.clone();
         let (catalogue, now) = (cluster.catalogue(), Instant::now());
         let pass = self.tracker.next(&catalogue, now);
         let mut has_new_peers = matches!(pass, Pass::Full);
@@ -94,9 +82,9 @@ impl Controller for AttachmentSupervisor {
 }
 
 impl AttachmentSupervisor {
-    pub fn new(handles: AttachmentHandles) -> Self {
+    pub fn new(context: Arc<ServingContext>) -> Self {
         Self {
-            handles,
+            context,
             peers: None,
             lease_peers: LeasePeers::default(),
             volumes: BTreeMap::new(),
@@ -107,7 +95,7 @@ impl AttachmentSupervisor {
     }
 
     async fn update_peers(&mut self, catalogue: &Catalogue) -> Result<(), NodeError> {
-        let cluster = &self.handles.cluster;
+        let cluster = &self.context.cluster;
         let peers = self.lease_peers.list(catalogue, cluster.me.id, cluster.meta.is_compute());
         if self.peers.as_ref() != Some(&peers) {
             cluster.shard.set_peers(peers.clone()).await?;
@@ -118,7 +106,7 @@ impl AttachmentSupervisor {
 
     /// Passes the volume's desired state to its task, which ends once it has detached the volume.
     fn follow(&mut self, catalogue: &Catalogue, volume: VolumeId) {
-        let me = self.handles.cluster.me.id;
+        let me = self.context.cluster.me.id;
         let wanted =
             catalogue.volume(volume).and_then(|it| DesiredAttachment::of(it, catalogue, me));
         if let Some(task) = self.volumes.get(&volume).filter(|_| self.tasks.contains(&volume)) {
@@ -127,13 +115,9 @@ impl AttachmentSupervisor {
             task.touched.send_replace(());
         } else if wanted.is_some() {
             let inputs = TaskInputs { desired: watch::Sender::new(wanted), ..Default::default() };
-            let handles = &self.handles;
             let task = AttachmentTask {
-                cluster: handles.cluster.clone(),
-                security: handles.security.clone(),
-                backups: handles.backups.clone(),
-                exports: handles.exports.clone(),
-                failures: handles.failures.clone(),
+                cluster: self.context.cluster.clone(),
+                context: self.context.clone(),
                 volume,
                 desired: inputs.desired.subscribe(),
                 touched: inputs.touched.subscribe(),

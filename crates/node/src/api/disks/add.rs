@@ -1,7 +1,7 @@
 //! Adds a disk: formats it if necessary, opens it, and takes it over from a node that is gone.
 
 use super::{
-    lists::{self, blocking},
+    lists,
     plan::{self, Addition, Host, Standing, Takeover},
     remove::{ask_owner, shard_gone},
 };
@@ -14,7 +14,7 @@ use holdfast_cluster::{
     peer::{PeerQuery, PeerResponse, QueryError},
 };
 use holdfast_engine::runtime::DiskChangeError;
-use holdfast_local::{DiskConfig, NodeError, StoreConfig, disks};
+use holdfast_local::{DiskConfig, NodeError, StoreConfig, added_disks::AddedDisks, disks};
 use holdfast_meta::{Catalogue, Command, DiskSpec, FeatureLevel, ProposeError, Rejected};
 use holdfast_replica::DiskStoreError;
 use holdfast_types::{DriveId, NodeId};
@@ -63,7 +63,7 @@ async fn forward(cluster: &Cluster, node: NodeId, add: AddDisk) -> ApiResult<Dri
 
 async fn add_here(context: &NodeContext, add: AddDisk, is_anonymous: bool) -> ApiResult<DriveId> {
     let cluster = &context.cluster;
-    let is_tie_breaker = context.placement.is_tie_breaker;
+    let is_tie_breaker = context.config.placement.is_tie_breaker;
     let host = Host { is_compute: cluster.meta.is_compute(), is_tie_breaker, is_anonymous };
     let addition = plan::addition(add, host)?;
     lists::require_writable(context).await?;
@@ -100,8 +100,8 @@ async fn keep_open_disk(
 ) -> ApiResult<()> {
     take_over(context, drive, &addition).await?;
     let (added, config) = (context.added_disks.clone(), addition.config);
-    let recorded = blocking(move || added.add(&config).map_err(|it| cannot_record(config, it)));
-    recorded.await.map_err(|error| failed(context, &error))?;
+    let recorded = spawn_blocking(move || record(&added, config));
+    recorded.await.map_err(NodeError::from).flatten().map_err(|error| failed(context, &error))?;
     // The answer must not repeat the rejection that the takeover has just resolved.
     let _ = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
     if is_registered(context, &context.cluster.catalogue(), drive) {
@@ -113,10 +113,11 @@ async fn keep_open_disk(
 /// Formats a disk if necessary, records it for the next start, and gives it to the shards.
 async fn open(context: &NodeContext, addition: &Addition) -> ApiResult<DriveId> {
     let (config, path) = (addition.config.clone(), addition.config.path.clone());
-    let format = StoreConfig { overwrite: addition.overwrite.clone(), ..context.store.clone() };
+    let format =
+        StoreConfig { overwrite: addition.overwrite.clone(), ..context.config.store.clone() };
     let (added, level) = (context.added_disks.clone(), context.cluster.meta.feature_level());
     let accepts_damage = addition.take_over;
-    let prepared = blocking(move || {
+    let prepared = spawn_blocking(move || {
         let prepared = disks::prepare(config.clone())?;
         let parts = disks::parts_of_new(&config, &format, level);
         match disks::format_if_needed(&prepared, &format, parts) {
@@ -125,10 +126,11 @@ async fn open(context: &NodeContext, addition: &Addition) -> ApiResult<DriveId> 
         }
         let prepared = prepared.find_parts()?;
         // Once the disk is recorded, the next start opens it even if this request fails.
-        Ok((prepared, added.add(&config).map_err(|it| cannot_record(config, it))?))
+        Ok((prepared, record(&added, config)?))
     });
-    let (prepared, is_new) = prepared.await.map_err(|error| failed(context, &error))?;
-    let (shards, store) = (&context.cluster.shard, &context.store);
+    let prepared = prepared.await.map_err(NodeError::from).flatten();
+    let (prepared, is_new) = prepared.map_err(|error| failed(context, &error))?;
+    let (shards, store) = (&context.cluster.shard, &context.config.store);
     let opened =
         disks::add_to_shards(shards, prepared, store, &context.disks, accepts_damage).await;
     if opened.is_err() && is_new {
@@ -204,8 +206,9 @@ fn is_registered(context: &NodeContext, catalogue: &Catalogue, drive: DriveId) -
     catalogue.drive(drive).is_some_and(|it| it.node == context.cluster.me.id)
 }
 
-fn cannot_record(config: DiskConfig, source: std::io::Error) -> NodeError {
-    NodeError::DiskOpen { path: config.path, source }
+/// Adds a disk to the list for the next start, and returns whether it was new. This call blocks.
+fn record(added: &AddedDisks, config: DiskConfig) -> Result<bool, NodeError> {
+    added.add(&config).map_err(|source| NodeError::DiskOpen { path: config.path, source })
 }
 
 fn failed(context: &NodeContext, error: &NodeError) -> ErrorBody {

@@ -2,7 +2,6 @@
 
 use crate::context::NodeContext;
 use holdfast_api::types::{ApiResult, ErrorBody, ErrorCode};
-use holdfast_local::NodeError;
 use std::{io, path::PathBuf};
 use tokio::task::spawn_blocking;
 
@@ -15,17 +14,6 @@ pub(super) async fn require_writable(context: &NodeContext) -> ApiResult<()> {
         let message = format!("node {node} cannot write its list of disks: {error}");
         let remedy = "repair its data directory, or free space for it";
         ErrorBody::new(ErrorCode::Unavailable, message, remedy)
-    })
-}
-
-/// Runs `work` on the blocking thread pool.
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
-) -> Result<T, NodeError> {
-    let done = spawn_blocking(work).await;
-    done.unwrap_or_else(|error| {
-        let source = io::Error::other(error);
-        Err(NodeError::System { what: "an internal task of the node failed", source })
     })
 }
 

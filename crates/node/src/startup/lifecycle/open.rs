@@ -28,11 +28,10 @@ use holdfast_local::{
 use holdfast_meta::{BootstrapMode, MetaConfig, NodeSpec, ReplicaLabel};
 use holdfast_protect::backups::Backups;
 use holdfast_serving::{
+    ServingContext,
     acceptor::{Acceptor, ClientProtocol},
-    admission::AdmissionControl,
     client_limits::ClientLimits,
     connection_limiter::ConnectionLimiter,
-    nvme_controllers::AdmittedHosts,
     portals::Portals,
 };
 use holdfast_volumes::{
@@ -40,7 +39,7 @@ use holdfast_volumes::{
     scrub::{self, ScrubSchedule},
     set_proposals::{self, PROPOSALS_MAX},
 };
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
 impl RunningNode {
@@ -108,36 +107,32 @@ impl RunningNode {
             Exposure::of([&nbd, &api, peer.as_slice(), iscsi.as_slice(), nvme.as_slice()], config);
         let security =
             Arc::new(Security::new(cluster.clone(), gate, &config.security, &data, exposure));
-        let connections = ConnectionLimiter::new(capacity);
-        let backups = Backups::new(cluster.clone(), security.clone());
-        let portals = Arc::new(Portals::new(advertised.iscsi, advertised.nvme));
+        let serving = Arc::new(ServingContext {
+            cluster: cluster.clone(),
+            security: security.clone(),
+            connections: ConnectionLimiter::new(capacity),
+            backups: Backups::new(cluster.clone(), security.clone()),
+            portals: Arc::new(Portals::new(advertised.iscsi, advertised.nvme)),
+            exports: Default::default(),
+            clients: Default::default(),
+            failures: Default::default(),
+            sector_mismatches: Default::default(),
+        });
+        let diagnostics = Diagnostics::new(inventory.clone(), serving.connections.clone(), config);
         let context = NodeContext::new(NodeHandles {
-            health: Arc::new(HealthContext::new(
-                cluster.clone(),
-                security.clone(),
-                backups.clone(),
-                portals.clone(),
-                Diagnostics::new(inventory.clone(), connections.clone(), config),
-            )),
-            backups,
+            config: config.clone(),
             cluster,
             security,
-            exports: Default::default(),
-            portals,
-            clients: Default::default(),
-            sector_mismatches: Default::default(),
-            attachments: Default::default(),
+            serving: serving.clone(),
+            health: Arc::new(HealthContext::new(serving.clone(), diagnostics)),
             disks: inventory,
-            data_dir: config.data_dir.clone(),
             data_dir_fault: Arc::default(),
-            store: config.store.clone(),
             added_disks,
             known_disks,
             scrubs: ScrubSchedule::load(data.join(scrub::FILE)).map_err(cannot)?,
-            placement: config.placement.clone(),
         });
         let (stopping, stopped) = watch::channel(false);
-        let acceptor = acceptor(&context, config, connections, nvme.as_ref(), stopped.clone());
+        let acceptor = Acceptor::new(serving, config, nvme.as_ref(), stopped.clone());
         let peer_handler: Arc<dyn PeerHandler> =
             Arc::new(NodePeerHandler { context: context.clone(), acceptor: acceptor.clone() });
         context.cluster.set_local_handler(&peer_handler);
@@ -236,28 +231,6 @@ fn meta_config(
         forget_after_ms: config.timing.forget_after_ms,
         replace_after_ms: config.timing.replace_after_ms,
     })
-}
-
-fn acceptor(
-    context: &NodeContext,
-    config: &Config,
-    connections: ConnectionLimiter,
-    nvme: Option<&Listener>,
-    stopped: watch::Receiver<bool>,
-) -> Acceptor {
-    let control = AdmissionControl {
-        cluster: context.cluster.clone(),
-        security: context.security.clone(),
-        exports: context.exports.clone(),
-        clients: context.clients.clone(),
-        failures: context.attachments.clone(),
-        connections,
-    };
-    let (portals, mismatches) = (context.portals.clone(), context.sector_mismatches.clone());
-    let io_timeout =
-        Some(Duration::from_millis(config.timing.io_timeout_ms)).filter(|it| !it.is_zero());
-    let (iscsi, hosts) = (config.iscsi.clone(), AdmittedHosts::new(config, nvme));
-    Acceptor::new(control, portals, mismatches, io_timeout, iscsi, hosts, stopped)
 }
 
 /// Starts the tasks that must run before the node accepts its first peer.
