@@ -11,7 +11,7 @@ use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     hmac,
 };
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 use zstd::zstd_safe::{CCtx, DCtx, compress_bound};
 
 const MAGIC: &[u8; 4] = b"HFBK";
@@ -109,12 +109,6 @@ impl Key {
             return Err(Invalid::OtherKey(prefix(&header[8..])));
         }
         self.cipher(b"envelope", &[&header[16..], name.as_bytes()]).decrypt([0; NONCE_LEN], body)
-    }
-}
-
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Key({})", self.id())
     }
 }
 

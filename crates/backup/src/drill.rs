@@ -11,11 +11,6 @@ const STATUS_BYTES: u64 = 1 << 30;
 const PIECE_BYTES: u64 = PIECE_SLOTS * SLOT;
 
 impl Root {
-    /// The undeleted backups and bases, oldest state first.
-    pub fn complete(&self) -> impl DoubleEndedIterator<Item = &Backup> {
-        self.live()
-    }
-
     /// Whether a root was unreadable, in which case backups may be missing from the list.
     #[must_use]
     pub fn follows_lost_root(&self) -> bool {

@@ -9,7 +9,7 @@
 //!   zeroes. A cursor that a recovery has set back therefore only costs time.
 
 use crate::{
-    Blocks, Host, Image, Progress, Result, SLOT, VolumeImage,
+    Blocks, Host, Progress, Result, SLOT,
     blocks::{PIECE_SLOTS, allocated_slots, run_all, runs},
     image::{Decoded, Fetched, PIECES_MAX},
 };
@@ -77,36 +77,18 @@ pub struct Hydrator {
 
 impl Hydrator {
     /// Resumes at `cursor`, which the hydrator advances whenever it has persisted a new position.
+    /// `image` is an [`Image`](crate::Image) or a [`VolumeImage`](crate::VolumeImage).
     #[must_use]
+    #[allow(private_bounds, reason = "only this crate's images can be copied")]
     pub fn new(
-        image: Image,
-        blocks: Arc<dyn Blocks>,
-        cursor: Arc<AtomicU64>,
-        done_bytes: u64,
-    ) -> Self {
-        Self::of(Box::new(image), blocks, cursor, done_bytes)
-    }
-
-    /// Like [`Self::new`], with the data of another volume.
-    #[must_use]
-    pub fn of_volume(
-        image: VolumeImage,
-        blocks: Arc<dyn Blocks>,
-        cursor: Arc<AtomicU64>,
-        done_bytes: u64,
-    ) -> Self {
-        Self::of(Box::new(image), blocks, cursor, done_bytes)
-    }
-
-    fn of(
-        image: Box<dyn Original>,
+        image: impl Original + 'static,
         blocks: Arc<dyn Blocks>,
         cursor: Arc<AtomicU64>,
         done_bytes: u64,
     ) -> Self {
         let locks = std::array::from_fn(|_| tokio::sync::Mutex::new(()));
         let fetch_slots = Semaphore::new(image.host().transfer_memory().unit_slots());
-        let done_bytes = AtomicU64::new(done_bytes);
+        let (image, done_bytes) = (Box::new(image), AtomicU64::new(done_bytes));
         let (demands, finished) = (Arc::default(), Vec::new());
         Self { image, blocks, cursor, done_bytes, locks, demands, fetch_slots, finished }
     }

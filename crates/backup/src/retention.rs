@@ -1,6 +1,6 @@
 //! The retention of a schedule that keeps a number of backups.
 
-use crate::{Purpose, Root, pack::ChunkRef};
+use crate::{Backup, Root, pack::ChunkRef};
 use std::collections::BTreeSet;
 
 impl Root {
@@ -9,10 +9,8 @@ impl Root {
     pub(crate) fn keep_newest(&mut self, own: &str, keep: u32, now_ms: u64) {
         let (mut newer, mut newer_intact) = (0, 0);
         let counted: BTreeSet<_> = self.main_line().map(|it| it.id).collect();
-        for backup in self.backups.iter_mut().rev().filter(|it| counted.contains(&it.id)) {
-            if !matches!(&backup.purpose, Purpose::Scheduled { schedule, .. } if schedule == own) {
-                continue;
-            }
+        let is_own = |it: &&mut Backup| counted.contains(&it.id) && it.schedule() == Some(own);
+        for backup in self.backups.iter_mut().rev().filter(is_own) {
             let is_intact = !self.damage.backups.contains(&backup.id);
             let replacements = if is_intact { newer_intact } else { newer };
             if replacements >= keep.max(1) {

@@ -130,6 +130,14 @@ pub struct Backup {
     pub contents: Contents,
 }
 
+impl Backup {
+    /// The name of the schedule that created the backup.
+    #[must_use]
+    pub fn schedule(&self) -> Option<&str> {
+        if let Purpose::Scheduled { schedule, .. } = &self.purpose { Some(schedule) } else { None }
+    }
+}
+
 /// Why a backup was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -332,7 +340,8 @@ impl Root {
         !self.superseded.contains(&backup.id)
     }
 
-    pub(crate) fn live(&self) -> impl DoubleEndedIterator<Item = &Backup> {
+    /// The undeleted backups and bases, oldest state first.
+    pub fn live(&self) -> impl DoubleEndedIterator<Item = &Backup> {
         self.backups.iter().filter(|backup| backup.deleted_ms.is_none())
     }
 

@@ -7,6 +7,7 @@
 )]
 
 pub mod backups;
+mod refusals;
 pub mod schedules;
 pub mod snapshots;
 #[cfg(test)]

@@ -161,8 +161,7 @@ impl Root {
     fn undo_retention(&mut self, since_ms: u64) {
         for at in (0..self.backups.len()).rev() {
             let backup = &self.backups[at];
-            let has_expired = matches!(backup.purpose, Purpose::Scheduled { .. })
-                && backup.deleted_ms >= Some(since_ms);
+            let has_expired = backup.schedule().is_some() && backup.deleted_ms >= Some(since_ms);
             if has_expired && !self.is_damaged(backup) && self.backup(&backup.name).is_none() {
                 self.backups[at].deleted_ms = None;
             }

@@ -16,6 +16,7 @@ pub mod verify;
 pub use stored::stored_volume;
 
 use super::Backups;
+use crate::refusals::{conflict, invalid};
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_backup::{Error, Target};
 use holdfast_cluster::{Cluster, api::errors};
@@ -64,12 +65,4 @@ pub fn failed(error: Error) -> ErrorBody {
         _ => (ErrorCode::Conflict, Reason::Other),
     };
     ErrorBody::new(code, error.to_string(), "").because(reason)
-}
-
-fn invalid(message: impl Into<String>) -> ErrorBody {
-    ErrorBody::new(ErrorCode::Invalid, message, "")
-}
-
-fn conflict(message: impl Into<String>, remedy: impl Into<String>) -> ErrorBody {
-    ErrorBody::new(ErrorCode::Conflict, message, remedy)
 }

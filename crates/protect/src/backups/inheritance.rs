@@ -5,7 +5,7 @@
 
 use super::{Backups, stored_settings};
 use holdfast_api::types::StoredSchedule;
-use holdfast_backup::{Error, Purpose, Result, Root};
+use holdfast_backup::{Error, Result, Root};
 use holdfast_local::clock::now_s;
 use holdfast_meta::{
     BackupChange, ProposeError, Schedule, ScheduleAction, ScheduleOptions, ScheduleSpec,
@@ -48,7 +48,7 @@ fn changes(
         let is_inherited = action == ScheduleAction::Backup
             && own.target.as_ref() == Some(target)
             && own.options.selector.is_empty()
-            && has_backups_of(root, &name);
+            && root.live().any(|it| it.schedule() == Some(name.as_str()));
         if is_inherited && stored.iter().all(|it| it.name != name.as_str()) {
             changes.push((name, None));
         }
@@ -63,12 +63,6 @@ fn changes(
         changes.extend(wanted.map(|spec| (name, Some(spec))));
     }
     changes
-}
-
-fn has_backups_of(root: &Root, name: &SnapshotName) -> bool {
-    root.complete().any(|backup| {
-        matches!(&backup.purpose, Purpose::Scheduled { schedule, .. } if schedule == name.as_str())
-    })
 }
 
 fn to_spec(stored: StoredSchedule, target: &TargetName) -> ScheduleSpec {

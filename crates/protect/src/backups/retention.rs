@@ -2,7 +2,7 @@
 
 use super::{Backups, stored_settings};
 use crate::schedules;
-use holdfast_backup::{Purpose, Repository, Result, Root, is_future};
+use holdfast_backup::{Backup, Purpose, Repository, Result, Root, is_future};
 use holdfast_cluster::Cluster;
 use holdfast_local::clock::now_ms;
 use holdfast_meta::{BackupJob, BackupKind, ScheduleAction, ScheduleKey, Volume};
@@ -45,10 +45,10 @@ pub(super) async fn expire(
 
 /// The ids of the backups that the schedule `key` no longer keeps.
 fn expired(root: &Root, volume: &Volume, key: &ScheduleKey, settled_s: u64) -> Vec<u64> {
-    let is_own = |it: &Purpose| matches!(it, Purpose::Scheduled { schedule, .. } if schedule == key.1.as_str());
+    let is_own =
+        |it: &&Backup| root.is_on_main_line(it.id) && it.schedule() == Some(key.1.as_str());
     let expired_among = |with_damaged: bool| {
-        let own = root.complete().filter(|it| root.is_on_main_line(it.id) && is_own(&it.purpose));
-        let own = own.filter(|it| with_damaged || !root.is_damaged(it));
+        let own = root.live().filter(is_own).filter(|it| with_damaged || !root.is_damaged(it));
         schedules::expired(settled_s, volume, key, own.map(|it| (it, it.taken_ms)).collect())
     };
     // Apply retention to the intact backups separately, so that a damaged backup never causes an
@@ -81,7 +81,7 @@ fn doubted_until_ms(cluster: &Cluster, volume: VolumeId) -> Option<u64> {
 }
 
 fn is_protected_before(root: &Root, recovered_ms: u64) -> bool {
-    let newest = root.complete().rfind(|it| it.purpose == Purpose::Base);
+    let newest = root.live().rfind(|it| it.purpose == Purpose::Base);
     let may_be_older = |taken_ms| taken_ms <= recovered_ms || is_future(taken_ms, now_ms());
     stored_settings(root).protection_keep_s.is_some()
         && newest.is_some_and(|base| may_be_older(base.taken_ms))

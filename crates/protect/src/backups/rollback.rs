@@ -187,7 +187,7 @@ async fn stored_position(
     history: HistoryId,
     with_log: bool,
 ) -> Result<u64> {
-    let mut last = root.complete().filter(|it| it.history == history).map(|it| it.lsn).max();
+    let mut last = root.live().filter(|it| it.history == history).map(|it| it.lsn).max();
     if with_log && root.has_log_of(history) {
         match repository.timeline().await {
             Ok(timeline) => last = last.max(timeline.logged_lsn(history)),

@@ -5,7 +5,7 @@ pub mod missing;
 pub mod released;
 pub(crate) mod restored;
 
-use crate::schedules;
+use crate::{refusals::invalid, schedules};
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, PutSchedule, Reason, ScheduleDetail};
 use holdfast_calendar::Cron;
 use holdfast_cluster::{
@@ -19,10 +19,6 @@ use holdfast_meta::{
     ScheduleKey, ScheduleOptions, ScheduleSpec, Volume,
 };
 use holdfast_values::{cron, selector, trim};
-
-fn invalid(message: impl Into<String>) -> ErrorBody {
-    ErrorBody::new(ErrorCode::Invalid, message, "")
-}
 
 pub fn parse_action(text: &str) -> Result<ScheduleAction, ErrorBody> {
     let found = [Snapshot, Backup, Drill].into_iter().find(|it| it.to_string() == text);

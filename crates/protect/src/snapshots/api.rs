@@ -11,6 +11,7 @@ pub mod status;
 pub mod views;
 
 use super::create::CreateError;
+use crate::refusals::{conflict, invalid};
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_cluster::{Cluster, api::errors};
 use holdfast_meta::{Catalogue, Snapshot, Volume, VolumeName};
@@ -46,14 +47,11 @@ pub(crate) fn failed(cluster: &Cluster, error: CreateError) -> ErrorBody {
         CreateError::Propose(error) => errors::refused(cluster, error),
         CreateError::NoSpace(_) => {
             let remedy = "delete snapshots or add disks; see `holdfast disk list`";
-            ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::NoSpace)
+            conflict(message, remedy).because(Reason::NoSpace)
         }
-        CreateError::Reserved(_) => {
-            ErrorBody::new(ErrorCode::Conflict, message, "").because(Reason::NoSpace)
-        }
+        CreateError::Reserved(_) => conflict(message, "").because(Reason::NoSpace),
         CreateError::TooManyReplicas(_) => {
-            ErrorBody::new(ErrorCode::Conflict, message, "delete other volumes")
-                .because(Reason::NoPlace)
+            conflict(message, "delete other volumes").because(Reason::NoPlace)
         }
         CreateError::NoHolder(_)
         | CreateError::NoQuorum(..)

@@ -4,7 +4,7 @@ use super::{Opened, conflict, failed, invalid, lines, open, propose};
 use crate::backups::{Backups, stored_settings};
 use futures_util::{StreamExt as _, stream};
 use holdfast_api::types::{BackupStatus, ErrorBody, ErrorCode, Reason, StoredVolume, TimeSpan};
-use holdfast_backup::{Backup, Check, Error, Purpose, Timeline};
+use holdfast_backup::{Backup, Check, Error, Timeline};
 use holdfast_cluster::api::errors;
 use holdfast_meta::{BackupChange, BackupJob, BackupKind, Catalogue, TargetName, Volume};
 use holdfast_types::VolumeId;
@@ -268,10 +268,7 @@ fn backup_status(target: &str, id: VolumeId, timeline: &Timeline, backup: &Backu
         data_bytes: backup.contents.data_bytes().min(backup.size_bytes),
         uploaded_bytes: backup.contents.uploaded_bytes,
         group: backup.group.clone(),
-        schedule: match &backup.purpose {
-            Purpose::Scheduled { schedule, .. } => Some(schedule.clone()),
-            Purpose::Manual | Purpose::Base => None,
-        },
+        schedule: backup.schedule().map(str::to_owned),
     }
 }
 

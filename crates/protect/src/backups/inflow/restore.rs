@@ -42,7 +42,7 @@ impl Task<'_> {
             &RestorePoint::Snapshot(snapshot) => {
                 let image =
                     self.engine.backups.snapshot_image(self.inflow.repository, snapshot).await?;
-                return Ok(Hydrator::of_volume(image, blocks, cursor, done_bytes));
+                return Ok(Hydrator::new(image, blocks, cursor, done_bytes));
             }
         };
         let unreadable =

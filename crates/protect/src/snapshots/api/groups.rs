@@ -1,10 +1,8 @@
 //! Snapshot groups. A group has no record of its own: it is the snapshots that carry its id.
 
-use super::{failed, not_found, status};
+use super::{failed, invalid, not_found, status};
 use crate::snapshots::create;
-use holdfast_api::types::{
-    ApiResult, CreateSnapshotGroup, ErrorBody, ErrorCode, Expect, SnapshotGroupStatus,
-};
+use holdfast_api::types::{ApiResult, CreateSnapshotGroup, ErrorBody, Expect, SnapshotGroupStatus};
 use holdfast_cluster::{
     Cluster,
     api::{errors, preconditions},
@@ -45,8 +43,7 @@ pub async fn create(
 fn check_request(create: &CreateSnapshotGroup) -> ApiResult<(SnapshotName, BTreeSet<&String>)> {
     let (name, names) = (errors::parse(&create.name)?, BTreeSet::from_iter(&create.volumes));
     if !(1..=GROUP_VOLUMES_MAX).contains(&names.len()) {
-        let message = format!("a group must have 1 to {GROUP_VOLUMES_MAX} volumes");
-        return Err(ErrorBody::new(ErrorCode::Invalid, message, ""));
+        return Err(invalid(format!("a group must have 1 to {GROUP_VOLUMES_MAX} volumes")));
     }
     Ok((name, names))
 }

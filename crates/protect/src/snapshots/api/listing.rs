@@ -1,8 +1,8 @@
 //! Lists snapshots, and shows one with the space that it holds.
 
-use super::{find, preview, status};
+use super::{find, invalid, preview, status};
 use holdfast_api::types::{
-    ErrorBody, ErrorCode, SnapshotDetail, SnapshotFilter, SnapshotPage, SnapshotStatus,
+    ErrorBody, SnapshotDetail, SnapshotFilter, SnapshotPage, SnapshotStatus,
 };
 use holdfast_cluster::{Cluster, api::errors};
 use holdfast_meta::{Catalogue, Snapshot};
@@ -27,10 +27,8 @@ pub async fn of_volume(cluster: &Cluster, name: &str) -> Result<Vec<SnapshotStat
 
 pub async fn page(cluster: &Cluster, filter: &SnapshotFilter) -> Result<SnapshotPage, ErrorBody> {
     let after = filter.after.as_deref().map_or(Some(""), |token| token.strip_prefix(TOKEN_PREFIX));
-    let after = after.ok_or_else(|| {
-        let message = "continue is not the token that the previous page returned";
-        ErrorBody::new(ErrorCode::Invalid, message, "")
-    })?;
+    let after = after
+        .ok_or_else(|| invalid("continue is not the token that the previous page returned"))?;
     let limit = filter.limit.map_or(PAGE_MAX, |limit| (limit as usize).clamp(1, PAGE_MAX));
     let catalogue = cluster.latest_catalogue().await;
     let mut found = select(&catalogue, filter, after, limit + 1);

@@ -1,6 +1,6 @@
 //! Decides how a revert has ended, and which snapshots can be compared. This module performs no I/O.
 
-use super::{failed, find};
+use super::{conflict, failed, find, invalid};
 use crate::snapshots::create::CreateError;
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_cluster::Cluster;
@@ -31,9 +31,7 @@ impl RevertFailure {
             ),
             Self::SnapshotLost(_) => ErrorBody::new(ErrorCode::NotFound, message, see_events),
             Self::NoSpace(volume) => failed(cluster, CreateError::NoSpace(volume)),
-            Self::Overtaken(_) => {
-                ErrorBody::new(ErrorCode::Conflict, message, see_events).because(Reason::Overtaken)
-            }
+            Self::Overtaken(_) => conflict(message, see_events).because(Reason::Overtaken),
         }
     }
 }
@@ -70,12 +68,10 @@ pub(super) fn comparison(
     });
     let base = base.transpose()?.map(|(base, _)| base);
     if base.as_ref().is_some_and(|base| base.volume != target.volume) {
-        let message = "the two snapshots belong to different volumes";
-        return Err(ErrorBody::new(ErrorCode::Invalid, message, ""));
+        return Err(invalid("the two snapshots belong to different volumes"));
     }
     if base.iter().chain([&target]).any(|it| it.lsn().is_none()) {
-        let busy =
-            ErrorBody::new(ErrorCode::Conflict, "the snapshot is still being created", "try again");
+        let busy = conflict("the snapshot is still being created", "try again");
         return Err(busy.because(Reason::InProgress));
     }
     Ok((target, base))

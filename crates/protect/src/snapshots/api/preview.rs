@@ -1,6 +1,7 @@
 //! Asks the disks what deleting a set of snapshots would free (ADR 0073).
 
 use super::{find, status};
+use futures_util::future::join_all;
 use holdfast_api::types::{DeletionPreview, ErrorBody, ErrorCode, FreedOnDisk, SnapshotRange};
 use holdfast_cluster::{
     Cluster,
@@ -17,7 +18,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-use tokio::{task::JoinSet, time::timeout};
+use tokio::time::timeout;
 
 /// The most snapshots in a preview. That covers any one volume, and fits a peer query.
 const SNAPSHOTS_MAX: usize = 1024;
@@ -108,8 +109,6 @@ async fn usage_of_stripe(
 
 /// Resolves names, ids and ranges, and drops repetitions.
 fn select(catalogue: &Catalogue, names: &str) -> Result<Vec<Snapshot>, ErrorBody> {
-    let invalid =
-        |text: String| ErrorBody::new(ErrorCode::Invalid, text, "see `holdfast snapshot list`");
     let mut all = Vec::new();
     for name in holdfast_values::list::words(names) {
         match SnapshotRange::parse(name) {
@@ -122,7 +121,12 @@ fn select(catalogue: &Catalogue, names: &str) -> Result<Vec<Snapshot>, ErrorBody
             }
         }
         if all.len() > SNAPSHOTS_MAX {
-            return Err(invalid(format!("a preview covers at most {SNAPSHOTS_MAX} snapshots")));
+            let message = format!("a preview covers at most {SNAPSHOTS_MAX} snapshots");
+            return Err(ErrorBody::new(
+                ErrorCode::Invalid,
+                message,
+                "see `holdfast snapshot list`",
+            ));
         }
     }
     let found = all.iter().map(|name| Ok(find(catalogue, name)?.0));
@@ -151,14 +155,11 @@ async fn measure(
             disks.extend(copies_at(volume, place).map(|copy| (copy.node, copy.disk)));
         }
     }
-    let mut asked = JoinSet::new();
-    for (node, disk) in disks {
-        let (cluster, deletion) = (cluster.clone(), deletion(catalogue, snapshots, place, disk));
-        asked.spawn(async move {
-            (disk, ask(&cluster, node, disk, SpaceQuery::Freed(disk, deletion)).await)
-        });
-    }
-    asked.join_all().await
+    let asked = disks.into_iter().map(|(node, disk)| async move {
+        let query = SpaceQuery::Freed(disk, deletion(catalogue, snapshots, place, disk));
+        (disk, ask(cluster, node, disk, query).await)
+    });
+    join_all(asked).await
 }
 
 /// Describes everything that the deletion of `snapshots` causes on a disk.
