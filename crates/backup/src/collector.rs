@@ -14,7 +14,7 @@ use crate::{
     root::{Mark, Run},
     tree::{LEAF, TOP},
 };
-use expiry::expire;
+use expiry::{differs_from_wall_clock, expire};
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use holdfast_types::mutant::{Mutant, active_in_process};
 use std::collections::BTreeSet;
@@ -54,7 +54,7 @@ pub struct Collected {
 /// because what that object refers to is needed again when it is put back.
 pub async fn collect(repository: &Repository, collection: Collection) -> Result<Collected> {
     // The clock is read first, so that a slow response cannot make the log look older than it is.
-    let (target, mut now) = (&repository.target, Now::of(&*repository.target.host));
+    let (target, own) = (&repository.target, Now::of(&*repository.target.host));
     let mut timeline = repository.timeline().await?;
     // Skip a repository without an owner, unless an operator has accepted the loss of all its
     // roots, which turns its objects into garbage.
@@ -62,16 +62,11 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
         return Ok(Collected::default());
     }
     repository.check_no_lost_root(&timeline.root)?;
-    let preview = |now: Now| {
-        let mut root = Root::clone(&timeline.root);
-        expire(&mut root, &timeline.runs, collection, now);
-        (root.live().count(), root.backups.len(), root.writers.len(), root.runs.len())
-    };
     // Reading the store's clock takes four requests, so skip it if no age is at stake. Anything
     // that a concurrent commit adds then waits for the next collection.
-    let (by_wall, ageless) = (preview(now.unchecked()), now.ageless());
-    now = if by_wall == preview(ageless) { ageless } else { target.confirm(now).await? };
-    let unconfirmed_ms = if preview(now) == by_wall { 0 } else { now.unconfirmed_ms() };
+    let differs = |now| differs_from_wall_clock(&timeline, collection, own, now);
+    let now = if differs(own.ageless()) { target.confirm(own).await? } else { own.ageless() };
+    let unconfirmed_ms = if differs(now) { now.unconfirmed_ms() } else { 0 };
     let expired = |root: &mut Root| {
         repository.check_no_lost_root(root)?;
         expire(root, &timeline.runs, collection, now);

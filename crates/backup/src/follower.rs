@@ -21,6 +21,7 @@ use futures_util::{
     future::{BoxFuture, ready},
     stream,
 };
+use holdfast_types::HistoryId;
 use std::{ops::Range, sync::OnceLock};
 
 /// The interval between reads of the root, which need a costly listing. In between, the follower
@@ -42,7 +43,7 @@ pub trait Standby: Send + Sync {
     /// An unknown position means that a copy is about to begin.
     fn store(&self, held: Held) -> BoxFuture<'_, Result<()>>;
     /// The standby's own history and the LSN of its last snapshot, if it has one.
-    fn last_snapshot(&self) -> Option<(holdfast_types::HistoryId, u64)> {
+    fn last_snapshot(&self) -> Option<(HistoryId, u64)> {
         None
     }
 }
@@ -178,28 +179,10 @@ impl<'a> Follower<'a> {
     /// The same as for [`Self::poll`], or a later engine of the volume owns the repository.
     pub async fn promote(&mut self, me: Owner, epoch: u64) -> Result<Held> {
         let repository = self.repository;
-        // A deposed engine may resume at any step. It must not fence its successor's log.
-        let check_epoch = |root: &Root| {
-            let is_deposed = root.owner == Some(me) && root.epoch > epoch;
-            if is_deposed { Err(Error::Superseded) } else { Ok(()) }
-        };
-        let check = |root: &Root| root.check_owner(me).and_then(|()| check_epoch(root));
+        let check = |root: &Root| root.check_owner(me).and_then(|()| root.check_epoch(me, epoch));
         // From this commit on, the old owner can neither publish a backup nor start a run.
-        let last_snapshot = self.standby.last_snapshot();
-        let take_over = |root: &mut Root| {
-            check_epoch(root)?;
-            if root.promotion.is_none_or(|it| it.owner != me) {
-                let next = Promotion::rank(root.promotion).saturating_add(1);
-                let generation = next.max(repository.target.host.now_ms());
-                root.promotion = Some(Promotion { generation, owner: me });
-                root.lines.successors.clear();
-                last_snapshot.into_iter().for_each(|(history, lsn)| root.abandon(history, lsn));
-            }
-            (root.owner, root.epoch) = (Some(me), epoch);
-            root.close_writers(|_| true);
-            Ok(())
-        };
-        repository.update(take_over).await?;
+        let (last_snapshot, host) = (self.standby.last_snapshot(), &repository.target.host);
+        repository.update(|root| root.take_over(me, epoch, last_snapshot, host.now_ms())).await?;
         // The old owner's shipper does not read the root while it appends, so it is fenced by
         // creating the object that it would write next.
         let mut timeline = repository.timeline().await?;
@@ -218,16 +201,19 @@ impl<'a> Follower<'a> {
         }
         check(&timeline.root)?;
         self.catch_up(&timeline, true).await?;
-        // A clean-stop marker proves that no write was lost only if this promotion fenced its run.
-        // Otherwise a later engine or owner may have accepted writes.
-        let is_complete = timeline.runs.last().is_some_and(|run| {
+        let taken_over = Some((self.held.time_ms, self.has_every_write(&timeline)));
+        let note = |root: &mut Root| check(root).map(|()| root.taken_over = taken_over);
+        repository.update(note).await.map(|()| self.held)
+    }
+
+    /// A clean-stop marker proves that no write was lost only if this promotion fenced its run.
+    /// Otherwise a later engine or owner may have accepted writes.
+    fn has_every_write(&self, timeline: &Timeline) -> bool {
+        timeline.runs.last().is_some_and(|run| {
             run.head.stopped
                 && self.fenced == Some(run.id)
                 && self.held.position == Position::Log { run: run.id, next: run.head.next }
-        });
-        let taken_over = Some((self.held.time_ms, is_complete));
-        let note = |root: &mut Root| check(root).map(|()| root.taken_over = taken_over);
-        repository.update(note).await.map(|()| self.held)
+        })
     }
 
     /// Brings the volume to the newest state of `timeline`, or further if the open run has grown
@@ -455,6 +441,34 @@ impl<'a> Follower<'a> {
         differing.sort_unstable();
         differing.dedup();
         Ok(differing)
+    }
+}
+
+impl Root {
+    /// A deposed engine of `me` may resume at any step. It must not fence its successor's log.
+    fn check_epoch(&self, me: Owner, epoch: u64) -> Result<()> {
+        let is_deposed = self.owner == Some(me) && self.epoch > epoch;
+        if is_deposed { Err(Error::Superseded) } else { Ok(()) }
+    }
+
+    /// Makes `me` the owner. A repeated promotion keeps its generation.
+    fn take_over(
+        &mut self,
+        me: Owner,
+        epoch: u64,
+        last_snapshot: Option<(HistoryId, u64)>,
+        now_ms: u64,
+    ) -> Result<()> {
+        self.check_epoch(me, epoch)?;
+        if self.promotion.is_none_or(|it| it.owner != me) {
+            let generation = Promotion::rank(self.promotion).saturating_add(1).max(now_ms);
+            self.promotion = Some(Promotion { generation, owner: me });
+            self.lines.successors.clear();
+            last_snapshot.into_iter().for_each(|(history, lsn)| self.abandon(history, lsn));
+        }
+        (self.owner, self.epoch) = (Some(me), epoch);
+        self.close_writers(|_| true);
+        Ok(())
     }
 }
 

@@ -51,18 +51,20 @@ impl Claim {
         let role = role().await?;
         let same = Expect { if_id: Some(share.volume_id.clone()), ..Expect::default() };
         let mut expect = Expect { if_free: true, ..same.clone() };
-        if let Some(attached) = &volume.attached {
-            let holder = if attached.home.is_empty() { &attached.node } else { &attached.home };
+        if let Some(holder) = holder(&volume) {
             let is_abandoned = is_abandoned(client, &volume, holder, gone_after).await?;
-            let may_take =
-                is_abandoned || role == Role::Assigned && self.ask(client, &volume).await;
+            let may_take = match takeover(role, is_abandoned) {
+                Takeover::Now => true,
+                Takeover::AfterAsking => self.ask(client, &volume).await,
+                Takeover::Never => false,
+            };
             if !may_take {
                 return Err(Error::Waiting(format!("the volume is attached to {holder}")));
             }
             let seen = Expect { if_attachment: Some(volume.attachment), ..same };
             // If this node holds the volume, detach it first to get a new attachment number.
             // Otherwise take it over directly, because a detach would wait for the holder.
-            if client.status().await?.name == *holder {
+            if client.status().await?.name == holder {
                 client.expecting(seen).detach_volume(name).await?;
             } else {
                 expect = seen;
@@ -81,6 +83,27 @@ impl Claim {
         }
         since.elapsed() > YIELD_MAX
     }
+}
+
+/// When a machine may take a volume that is attached.
+enum Takeover {
+    Now,
+    AfterAsking,
+    Never,
+}
+
+fn takeover(role: Role, is_abandoned: bool) -> Takeover {
+    match role {
+        _ if is_abandoned => Takeover::Now,
+        Role::Assigned => Takeover::AfterAsking,
+        Role::Standby => Takeover::Never,
+    }
+}
+
+/// The node that holds the volume's attachment. Its engine may have moved to another node.
+fn holder(volume: &VolumeStatus) -> Option<&str> {
+    let attached = volume.attached.as_ref()?;
+    Some(if attached.home.is_empty() { &attached.node } else { &attached.home })
 }
 
 /// Whether the share server on node `holder` is gone. The engine's sessions are no evidence,

@@ -2,7 +2,7 @@
 
 use super::Collection;
 use crate::{
-    Backup, Purpose, Root,
+    Backup, Purpose, Root, Timeline,
     clock::{Now, is_future},
     root::Run,
 };
@@ -72,6 +72,21 @@ pub(super) fn expire(root: &mut Root, runs: &[Run], collection: Collection, now:
         root.log_floor = root.log_floor.max(run.head.next);
         root.garbage += 1;
     }
+}
+
+/// Whether an expiry at `now` would keep other states than one by the wall clock of `own` alone.
+pub(super) fn differs_from_wall_clock(
+    timeline: &Timeline,
+    collection: Collection,
+    own: Now,
+    now: Now,
+) -> bool {
+    let preview = |now: Now| {
+        let mut root = Root::clone(&timeline.root);
+        expire(&mut root, &timeline.runs, collection, now);
+        (root.live().count(), root.backups.len(), root.writers.len(), root.runs.len())
+    };
+    preview(now) != preview(own.unchecked())
 }
 
 /// The ids of the bases that no time within the retention needs. `ends` has the end of each run.

@@ -4,7 +4,10 @@
 //! Every root that this node reads or writes yields a listing. The leader also looks for roots that
 //! no node of this cluster has seen, such as those of another cluster that deletes a backup.
 
-use super::{Backups, witness::writer_of};
+use super::{
+    Backups,
+    witness::{observed, writer_of},
+};
 use holdfast_backup::{Backup, Owner, Result, Root};
 use holdfast_cluster::runner::{Controller, Next, Schedule};
 use holdfast_meta::{BackupChange, BackupListing, ProposeError, TargetName, Volume};
@@ -49,8 +52,7 @@ impl Backups {
         let (unrecorded, key) = (&self.targets.observations.listings, (target.clone(), repository));
         let Some((url, listing)) = unrecorded.lock().get(&key).cloned() else { return };
         let catalogue = self.cluster.catalogue();
-        let is_same_target = catalogue.backup_target(target).is_ok_and(|it| it.url == url);
-        let writer = writer_of(&catalogue, target, repository).filter(|_| is_same_target);
+        let writer = observed(&catalogue, &key, &url);
         if let Some(volume) = writer.filter(|it| it.is_new_listing(target, listing)) {
             let note =
                 BackupChange::NoteListing { volume: volume.id, target: target.clone(), listing };

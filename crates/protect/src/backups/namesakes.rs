@@ -91,17 +91,21 @@ impl Namesakes {
         Ok(())
     }
 
+    /// Whether a stored volume has no live writer, and may have the name of a live volume.
+    fn needs_visit(&self, key @ (target, id): &(TargetName, VolumeId)) -> bool {
+        let has_live_volume = |name: &str| holder(&self.backups, target, name).is_some();
+        let is_harmless = |name: &Option<String>| !name.as_deref().is_some_and(has_live_volume);
+        !writer_of(&self.backups.cluster.catalogue(), target, *id).is_some_and(settings::is_live)
+            && !self.names.get(key).is_some_and(is_harmless)
+    }
+
     /// Returns the pause that the visit requires.
     async fn visit_if_unknown(&mut self, target: &TargetName, id: VolumeId) -> Result<Duration> {
-        let (backups, key) = (&self.backups, (target.clone(), id));
-        let has_live_volume = |name: &str| holder(backups, target, name).is_some();
-        let is_written =
-            writer_of(&backups.cluster.catalogue(), target, id).is_some_and(settings::is_live);
-        let is_harmless = |name: &Option<String>| !name.as_deref().is_some_and(has_live_volume);
-        if is_written || self.names.get(&key).is_some_and(is_harmless) {
+        let key = (target.clone(), id);
+        if !self.needs_visit(&key) {
             return Ok(Duration::ZERO);
         }
-        match visit(backups, target, id).await {
+        match visit(&self.backups, target, id).await {
             Ok(Visit::Empty) => {}
             Ok(Visit::Named(name)) => drop(self.names.insert(key, name)),
             Err(error) if error.is_data_loss() => drop(self.names.insert(key, None)),

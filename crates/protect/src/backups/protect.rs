@@ -41,6 +41,11 @@ pub(super) fn wanted(volume: &Volume) -> Option<&TargetName> {
     volume.backups.protection.as_ref().filter(|_| volume.inflow().is_none()).map(|it| &it.target)
 }
 
+/// Whether the volume has a protection in `target`, even if an inflow suspends it.
+pub(super) fn is_protected_in(volume: &Volume, target: &TargetName) -> bool {
+    volume.backups.protection.as_ref().is_some_and(|it| it.target == *target)
+}
+
 /// The target that is [`wanted`], and the stored volume in it.
 fn destination(volume: &Volume) -> Option<(TargetName, VolumeId)> {
     wanted(volume).map(|target| (target.clone(), volume.repository(target)))

@@ -26,12 +26,32 @@ type Owned = (VolumeId, Arc<Root>);
 /// On the leader, handles each recovered or adopted volume once for each target.
 pub struct Relinker {
     backups: Backups,
-    done: BTreeMap<TargetName, BTreeSet<VolumeId>>,
+    done: BTreeSet<(TargetName, VolumeId)>,
 }
 
 impl Relinker {
     pub fn new(backups: Backups) -> Self {
-        Self { backups, done: BTreeMap::new() }
+        Self { backups, done: BTreeSet::new() }
+    }
+
+    /// The volumes that are still to be handled, for each target that has any.
+    fn due(&self) -> Vec<(TargetName, Vec<VolumeId>)> {
+        let (cluster, catalogue) = (&self.backups.cluster, self.backups.cluster.catalogue());
+        if cluster.last_gap() == Incarnation::FIRST || catalogue.feature_level() < FeatureLevel::V6
+        {
+            return Vec::new();
+        }
+        let mut due = Vec::new();
+        for (target, _) in catalogue.backup_targets().filter(|(_, it)| !it.read_only) {
+            let is_due = |it: &&Volume| {
+                it.recovered_ms().is_some()
+                    && it.role == VolumeRole::Primary
+                    && !self.done.contains(&(target.clone(), it.id))
+            };
+            let ids: Vec<_> = catalogue.volumes().filter(is_due).map(|it| it.id).collect();
+            due.extend((!ids.is_empty()).then(|| (target.clone(), ids)));
+        }
+        due
     }
 }
 
@@ -41,25 +61,11 @@ impl Controller for Relinker {
     }
 
     async fn pass(&mut self) -> Next {
-        let (cluster, catalogue) = (&self.backups.cluster, self.backups.cluster.catalogue());
-        if cluster.last_gap() == Incarnation::FIRST || catalogue.feature_level() < FeatureLevel::V6
-        {
-            return Next::Idle;
-        }
-        for (target, _) in catalogue.backup_targets().filter(|(_, it)| !it.read_only) {
-            let done = self.done.entry(target.clone()).or_default();
-            let is_due = |it: &&Volume| {
-                it.recovered_ms().is_some()
-                    && it.role == VolumeRole::Primary
-                    && !done.contains(&it.id)
-            };
-            let due: Vec<_> = catalogue.volumes().filter(is_due).map(|it| it.id).collect();
-            if !due.is_empty() {
-                match relink(&self.backups, target, &due).await {
-                    Ok(()) => done.extend(due),
-                    Err(error) => {
-                        tracing::debug!(%target, %error, "cannot relink recovered volumes yet")
-                    }
+        for (target, ids) in self.due() {
+            match relink(&self.backups, &target, &ids).await {
+                Ok(()) => self.done.extend(ids.into_iter().map(|id| (target.clone(), id))),
+                Err(error) => {
+                    tracing::debug!(%target, %error, "cannot relink recovered volumes yet")
                 }
             }
         }

@@ -76,13 +76,10 @@ impl Controller for Upload<'_> {
         let _ = catalogue.wait_for(|it| it.may_run(origin.volume, job)).await;
         let result = self.attempt().await;
         let error = result.as_ref().err();
-        let is_final = matches!(error, None | Some(Error::NotOwner(_) | Error::NameTaken(_)));
-        // Report the error again if another job's success has cleared it from the catalogue.
-        let is_unreported = catalogue.borrow().backup_error(origin.volume, &job.target).is_none();
-        if transfer.attempted(error) || is_final || is_unreported {
-            self.report(&result, is_final).await;
+        if self.needs_report(error, transfer.attempted(error)) {
+            self.report(&result).await;
         }
-        if !is_final {
+        if !is_final(error) {
             return Next::Failed;
         }
         let end =
@@ -94,7 +91,15 @@ impl Controller for Upload<'_> {
 }
 
 impl Upload<'_> {
-    async fn report(&self, result: &Result<Backup>, is_final: bool) {
+    /// Whether an attempt's result is reported. `is_change` says that it starts or ends a failure.
+    fn needs_report(&self, error: Option<&Error>, is_change: bool) -> bool {
+        // Report the error again if another job's success has cleared it from the catalogue.
+        let catalogue = self.engine.catalogue();
+        let is_unreported = catalogue.backup_error(self.origin.volume, &self.job.target).is_none();
+        is_change || is_final(error) || is_unreported
+    }
+
+    async fn report(&self, result: &Result<Backup>) {
         let (BackupJob { target, name, kind, .. }, volume) = (self.job, &self.origin.volume_name);
         let what = match kind {
             BackupKind::Base => format!("volume {volume}: the base backup of its protection"),
@@ -110,7 +115,8 @@ impl Upload<'_> {
             }
             Err(error) => {
                 tracing::warn!(volume = %self.origin.volume, backup = %name, %error, "a backup failed");
-                let outlook = if is_final { "failed" } else { "failed, and is retried" };
+                let outlook =
+                    if is_final(Some(error)) { "failed" } else { "failed, and is retried" };
                 events.record(format!("{what}: {outlook}: {error}"));
                 let (volume, target) = (self.origin.volume, target.clone());
                 let note = BackupChange::NoteError { volume, target, error: error.to_string() };
@@ -153,6 +159,11 @@ impl Upload<'_> {
         backups.record_listing(&job.target, repository.id()).await;
         expired.map(|()| backup)
     }
+}
+
+/// Whether an attempt with this result ends the job.
+fn is_final(error: Option<&Error>) -> bool {
+    matches!(error, None | Some(Error::NotOwner(_) | Error::NameTaken(_)))
 }
 
 /// The name under which a failed upload is repeated at once. The name of a scheduled backup may have

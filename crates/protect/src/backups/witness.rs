@@ -52,6 +52,12 @@ pub(super) fn writer_of<'a>(
     catalogue.volume(id).filter(writes).or_else(|| catalogue.volumes_with_backups().find(writes))
 }
 
+/// The volume that an observation made at `url` concerns, unless the target has moved since.
+pub(super) fn observed<'a>(catalogue: &'a Catalogue, key: &Key, url: &str) -> Option<&'a Volume> {
+    catalogue.backup_target(&key.0).ok().filter(|it| it.url == url)?;
+    writer_of(catalogue, &key.0, key.1)
+}
+
 fn stored(volume: &Volume, target: &TargetName) -> Seen {
     let decode = |it: &BackupCheck| Seen {
         root: it.root,
@@ -159,11 +165,8 @@ impl Controller for WitnessReports {
     async fn pass(&mut self) -> Next {
         let (backups, observations) = (&self.0, &self.0.targets.observations);
         let (catalogue, mut news) = (backups.cluster.catalogue(), Vec::new());
-        observations.seen.lock().retain(|key @ (target, id), (url, seen)| {
-            let is_current = catalogue.backup_target(target).is_ok_and(|it| it.url == *url);
-            let Some(volume) = writer_of(&catalogue, target, *id).filter(|_| is_current) else {
-                return false;
-            };
+        observations.seen.lock().retain(|key @ (target, _), (url, seen)| {
+            let Some(volume) = observed(&catalogue, key, url) else { return false };
             let stored = stored(volume, target);
             news.extend(needs_storing(*seen, stored).then(|| (volume, key.clone(), *seen)));
             stored.merge(*seen) != stored

@@ -60,22 +60,16 @@ impl Cost {
         let scope = Scope::everything(replicas.iter().flatten().map(|it| it.node));
         let spaces = by_drive(cluster.disk_space(&scope).await);
         let limits = cluster.rules.fill_limits;
-        let describe = |Displaced { volume, is_last_copy }| DisplacedVolume {
-            name: volume.name.to_string(),
-            id: volume.id.to_string(),
-            is_last_copy,
-            has_later_changes: newer.contains(&volume.id),
-        };
         let silent = silent_voters(cluster, &related).await;
         let (all, stripes) = (replicas.concat(), replicas.len().max(1) as u64);
         let forecast = |bytes: u64| {
             forecast::displaced(&catalogue, (&all, bytes / stripes), &spaces, limits, &silent)
         };
-        let mut displaced = forecast(point.data_bytes());
-        if is_reserved {
-            add_reserved(&mut displaced, forecast(new.create.size_bytes), &newer);
-        }
-        Ok(Self { displaced: displaced.into_iter().map(describe).collect(), newer })
+        let reserved_bytes = is_reserved.then_some(new.create.size_bytes);
+        Ok(Self {
+            displaced: displaced(forecast, point.data_bytes(), reserved_bytes, &newer),
+            newer,
+        })
     }
 
     /// Refuses a restore that would cost the last copy of later changes, unless the request accepts
@@ -109,17 +103,28 @@ impl Cost {
     }
 }
 
-/// Adds the volumes that a reservation displaces. The restored volume returns thin if its reservation
-/// would cost the last copy of later changes.
-fn add_reserved<'a>(
-    all: &mut Vec<Displaced<'a>>,
-    mut reserved: Vec<Displaced<'a>>,
+/// The volumes that give way to the data, and then to the reservation. The restored volume returns
+/// thin if its reservation would cost the last copy of later changes.
+fn displaced<'a>(
+    forecast: impl Fn(u64) -> Vec<Displaced<'a>>,
+    data_bytes: u64,
+    reserved_bytes: Option<u64>,
     newer: &BTreeSet<VolumeId>,
-) {
-    reserved.retain(|it| !(it.is_last_copy && newer.contains(&it.volume.id)));
-    all.retain(|it| reserved.iter().all(|other| other.volume.id != it.volume.id));
-    all.extend(reserved);
-    all.sort_by_key(|it| it.volume.trash_entry().map(|entry| entry.number));
+) -> Vec<DisplacedVolume> {
+    let mut all = forecast(data_bytes);
+    if let Some(mut reserved) = reserved_bytes.map(forecast) {
+        reserved.retain(|it| !(it.is_last_copy && newer.contains(&it.volume.id)));
+        all.retain(|it| reserved.iter().all(|other| other.volume.id != it.volume.id));
+        all.extend(reserved);
+        all.sort_by_key(|it| it.volume.trash_entry().map(|entry| entry.number));
+    }
+    let describe = |Displaced { volume, is_last_copy }| DisplacedVolume {
+        name: volume.name.to_string(),
+        id: volume.id.to_string(),
+        is_last_copy,
+        has_later_changes: newer.contains(&volume.id),
+    };
+    all.into_iter().map(describe).collect()
 }
 
 /// The voters of `volumes` that do not answer, or are not intact.

@@ -31,8 +31,7 @@ pub async fn create(
             fork(opened, volume).await?;
         }
     }
-    let given = create.name.as_deref().map(errors::parse::<SnapshotName>).transpose()?;
-    let name = match given.or_else(|| snapshots.first().and_then(|it| it.label.name.clone())) {
+    let name = match plan::given_name(&create, &snapshots)? {
         Some(name) => {
             let found = existing(opened, &volumes, &name).await?;
             if plan::is_repetition(&name, &snapshots, &found)? {

@@ -5,10 +5,7 @@ mod plan;
 
 use super::{conflict, failed, lines, open, propose, rejected, transfers};
 use crate::{
-    backups::{
-        Backups,
-        inflow::plan::{is_released, wants_promotion},
-    },
+    backups::{Backups, inflow::plan::wants_promotion},
     schedules::api::missing::FormerSettings,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, PromoteStandby, Promotion, ResolveVolume};
@@ -146,12 +143,7 @@ impl Standby<'_> {
         while retry.next().await
             && let Some(volume) = self.cluster.volume(self.volume.id).filter(Volume::is_standby)
         {
-            let is_requested = wants_promotion(&volume) || is_released(&volume);
-            let mut report = self.report().await;
-            if let Some(report) = report.as_mut().filter(|_| !is_requested) {
-                report.error = Some("the request was withdrawn".to_owned());
-            }
-            if let Some(cause) = stall.observe(report) {
+            if let Some(cause) = stall.observe(plan::progress(&volume, self.report().await)) {
                 return Err(Refusal::Stalled { name: volume.name.to_string(), cause }.into());
             }
         }

@@ -5,14 +5,15 @@ use super::{
     stored::{self, Stored},
     transfers,
 };
+use crate::backups::protect::is_protected_in;
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason, RestoreVolume, StoredVolume};
 use holdfast_backup::{Point, Timeline, is_future};
 use holdfast_cluster::{
-    peer::{BackupQuery, TransferRole},
+    peer::{BackupQuery, TransferReport, TransferRole},
     runner::Retry,
 };
 use holdfast_local::clock::{format_time, now_ms};
-use holdfast_meta::Volume;
+use holdfast_meta::{TargetName, Volume};
 use holdfast_types::VolumeId;
 use holdfast_volumes::creation;
 use std::time::Duration;
@@ -74,29 +75,31 @@ fn check_cluster(namesakes: &[StoredVolume], at_ms: Option<u64>) -> Result<(), E
 /// If `source` is a protected volume of this cluster, asks its shipper to upload all writes up to
 /// `at_ms`. This is best effort.
 async fn flush(opened: &Opened<'_>, source: &str, at_ms: u64) {
-    let is_shipping =
-        |it: &Volume| it.backups.protection.as_ref().is_some_and(|it| it.target == opened.name);
     let volume = opened.cluster.catalogue().find_volume(source).cloned();
-    let Some(volume) = volume.filter(is_shipping) else { return };
+    let Some(volume) = volume.filter(|it| is_protected_in(it, &opened.name)) else { return };
     let (cluster, role) = (opened.cluster, TransferRole::Shipper);
     let ask = || transfers::report(cluster, &volume, role, BackupQuery::Flush(volume.id));
     let shipped = async {
         let mut poll = Retry::every(POLL_INTERVAL);
-        while let Some(report) = ask().await
-            && (report.until_ms < at_ms || is_future(report.until_ms, now_ms()))
-            && report.error.is_none()
-        {
+        while ask().await.is_some_and(|report| is_shipping_up_to(&report, at_ms)) {
             poll.again().await;
         }
-        // Another copy of the cluster has interrupted the log, so the last writes need a new base.
-        let needs_base = |it: &Volume| {
-            !it.other_lines(&opened.name).is_empty()
-                && it.backups.protection.as_ref().is_some_and(|it| it.needs_base)
-        };
+        let needs_base = |it: &Volume| awaits_base(it, &opened.name);
         let mut catalogues = opened.cluster.meta.catalogue();
         let _ = catalogues.wait_for(|it| !it.volume(volume.id).is_some_and(needs_base)).await;
     };
     let _ = timeout(FLUSH_MAX, shipped).await;
+}
+
+/// Whether a shipper works, and has yet to reach `at_ms`.
+fn is_shipping_up_to(report: &TransferReport, at_ms: u64) -> bool {
+    (report.until_ms < at_ms || is_future(report.until_ms, now_ms())) && report.error.is_none()
+}
+
+/// Whether another copy of the cluster has interrupted the log, so that the last writes need a new base.
+fn awaits_base(volume: &Volume, target: &TargetName) -> bool {
+    !volume.other_lines(target).is_empty()
+        && volume.backups.protection.as_ref().is_some_and(|it| it.needs_base)
 }
 
 /// Maps `at_ms` to a restorable time with the same contents. If a volume of this cluster has had no

@@ -61,6 +61,23 @@ pub(super) fn resumption((id, marked): (SnapshotId, Inflow)) -> Option<(Held, Op
     Some((held, (held.position != Position::Unknown).then_some(id)))
 }
 
+/// Where a standby records a state that it has reached.
+pub(super) enum Record {
+    /// The feature level has no markers.
+    InCatalogue,
+    InMarker,
+    /// A copy begins, during which the last marker stays valid.
+    Nowhere,
+}
+
+pub(super) fn record(position: Position, is_marked: bool) -> Record {
+    match position {
+        _ if !is_marked => Record::InCatalogue,
+        Position::Unknown => Record::Nowhere,
+        _ => Record::InMarker,
+    }
+}
+
 /// Whether the catalogue must learn a newly marked `position`. It learned the last one `since` ago.
 pub(super) fn is_advance_due(position: Position, since: Option<Duration>) -> bool {
     !matches!(position, Position::Log { .. }) || since.is_none_or(|it| it >= ADVANCE_INTERVAL)

@@ -173,14 +173,11 @@ impl Standby for Task<'_> {
 
     fn store(&self, held: Held) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            if !self.is_marked {
-                return self.advance(stage(held.position)).await;
+            match plan::record(held.position, self.is_marked) {
+                plan::Record::InCatalogue => return self.advance(stage(held.position)).await,
+                plan::Record::InMarker => self.mark(stage(held)).await?,
+                plan::Record::Nowhere => return Ok(()),
             }
-            // The last marker stays valid during the copy.
-            if held.position == Position::Unknown {
-                return Ok(());
-            }
-            self.mark(stage(held)).await?;
             let since = self.advanced.lock().map(|at| at.elapsed());
             if plan::is_advance_due(held.position, since) {
                 self.advance(stage(held)).await?;

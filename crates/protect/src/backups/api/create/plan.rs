@@ -2,7 +2,7 @@
 
 use crate::backups::api::{conflict, invalid};
 use crate::snapshots::api::{find, groups};
-use holdfast_api::types::{BackupStatus, CreateBackup, ErrorBody, Reason};
+use holdfast_api::types::{ApiResult, BackupStatus, CreateBackup, ErrorBody, Reason};
 use holdfast_cluster::api::errors;
 use holdfast_local::clock::compact_time;
 use holdfast_meta::{Catalogue, GROUP_VOLUMES_MAX, Snapshot, SnapshotName, Volume};
@@ -54,6 +54,15 @@ pub(super) fn sources(
     };
     let found = named.iter().map(|text| find(catalogue, text));
     found.map(|it| it.map(|(snapshot, volume)| (volume, snapshot))).collect()
+}
+
+/// The name in the request, or else that of the snapshots.
+pub(super) fn given_name(
+    create: &CreateBackup,
+    snapshots: &[Snapshot],
+) -> ApiResult<Option<SnapshotName>> {
+    let given = create.name.as_deref().map(errors::parse).transpose()?;
+    Ok(given.or_else(|| snapshots.first()?.label.name.clone()))
 }
 
 /// The name of an unnamed backup.

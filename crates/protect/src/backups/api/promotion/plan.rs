@@ -1,11 +1,15 @@
 //! Decides whether a standby is promoted, and says which writes it keeps. This module performs no I/O.
 
-use crate::backups::stored_settings;
+use crate::backups::{
+    inflow::plan::{is_released, wants_promotion},
+    stored_settings,
+};
 use crate::schedules::api::missing::{FormerSettings, SET_AGAIN};
 use holdfast_api::types::{ErrorBody, ErrorCode, Promotion, Reason};
 use holdfast_backup::{Held, Point, Position, Timeline, is_future};
+use holdfast_cluster::peer::TransferReport;
 use holdfast_local::clock::{format_time, now_ms};
-use holdfast_meta::{FeatureLevel, TargetName};
+use holdfast_meta::{FeatureLevel, TargetName, Volume};
 use std::time::Duration;
 
 /// How long a dry run waits for the standby to catch up, which may reveal damage.
@@ -214,6 +218,14 @@ pub(super) fn without_target(
         (false, true) => Ok(None),
         (false, false) => Err(Refusal::WouldLoseData { summary: prediction.summary, remedy }),
     }
+}
+
+/// The standby's `report` as a waiting promotion sees it. A withdrawn request counts as a failure.
+pub(super) fn progress(volume: &Volume, report: Option<TransferReport>) -> Option<TransferReport> {
+    if wants_promotion(volume) || is_released(volume) {
+        return report;
+    }
+    report.map(|it| TransferReport { error: Some("the request was withdrawn".to_owned()), ..it })
 }
 
 /// Reports which writes a promotion has kept. The old cluster may have shipped more between the

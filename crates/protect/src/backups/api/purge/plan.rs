@@ -1,6 +1,6 @@
 //! Decides whether a stored volume may be in use. This module performs no I/O.
 
-use crate::backups::api::conflict;
+use crate::backups::{api::conflict, protect::is_protected_in};
 use holdfast_api::types::{ErrorBody, PurgeStoredVolume, Reason};
 use holdfast_meta::{Catalogue, TargetName, Volume, VolumeName};
 use holdfast_types::VolumeId;
@@ -59,8 +59,8 @@ pub(super) fn check_unused(
     purge: &PurgeStoredVolume,
 ) -> Result<(), Refusal> {
     let uses_it = |volume: &&Volume| {
-        let writes = volume.backups.protection.as_ref().is_some_and(|it| it.target == *name)
-            || !catalogue.backup_jobs(volume.id, name).is_empty();
+        let writes =
+            is_protected_in(volume, name) || !catalogue.backup_jobs(volume.id, name).is_empty();
         writes && volume.repository(name) == id
             || volume.stored_inflow().is_some_and(|it| it.repository == id)
     };
