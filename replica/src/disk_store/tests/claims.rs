@@ -17,6 +17,7 @@ fn withholds(seed: u64, free_bytes: u64, beyond_bytes: u64) -> bool {
     let sure = (1 << 40) + probe.growth_bytes - probe.lacking_bytes - probe.overhead_bytes;
     rig.disk_store.claim_space(ClaimPurpose::Size, &claim(sure + beyond_bytes));
     (0..2000).for_each(|_| rig.turn());
+    rig.disk_store.tick(rig.disk_store.clock.now_ms() + 250);
     balance(&mut rig, sure + beyond_bytes).is_withheld
 }
 
