@@ -1,7 +1,7 @@
 //! The errors of shard operations. Their messages state the remedy.
 
 use crate::core::StopReason;
-use holdfast_replica::DiskStoreError;
+use holdfast_replica::StoreError;
 use holdfast_types::{DiskId, ReplicaId, StripeId};
 
 /// The shard's thread has ended.
@@ -99,7 +99,7 @@ pub enum ReplicaError {
     Attached(StripeId),
     /// The replica's disk store returned an error.
     #[error(transparent)]
-    DiskStore(#[from] DiskStoreError),
+    DiskStore(#[from] StoreError),
     /// The replica refused the operation.
     #[error(transparent)]
     Refused(#[from] holdfast_wire::Refusal),

@@ -36,10 +36,11 @@ mod token;
 mod turn;
 mod write;
 
+pub(crate) use crate::store::StoreError;
 pub use api::{
-    DIGEST_SLOTS_MAX, DiskStoreError, DiskStoreOptions, Event, Extents, FillError, FillPass,
-    FormatOptions, HOLD_MS_MAX, NewVolume, ReadError, ReadSegments, RecoveryReport, SlotDigest,
-    SpareSpace, Tag, VolumeReport, WantedLog,
+    DIGEST_SLOTS_MAX, DiskStoreOptions, Event, Extents, FillError, FillPass, FormatOptions,
+    HOLD_MS_MAX, NewVolume, ReadError, ReadSegments, RecoveryReport, SlotDigest, SpareSpace, Tag,
+    VolumeReport, WantedLog,
 };
 pub use calls::earmarks::ClaimBalance;
 pub use calls::usage::{DiskSpace, LogSpace, MapCacheUsage, ReplicaLayers, Shortage};
@@ -90,7 +91,7 @@ pub struct DiskStore {
 
 impl DiskStore {
     /// Formats an empty disk, and returns once the format is durable.
-    pub fn format(disk: &mut dyn Disk, options: &FormatOptions) -> Result<DiskId, DiskStoreError> {
+    pub fn format(disk: &mut dyn Disk, options: &FormatOptions) -> Result<DiskId, StoreError> {
         Self::format_over(disk, DiskId::random(), options, &WipeConsent::default())
     }
 
@@ -102,12 +103,12 @@ impl DiskStore {
         id: DiskId,
         options: &FormatOptions,
         consent: &WipeConsent,
-    ) -> Result<DiskId, DiskStoreError> {
+    ) -> Result<DiskId, StoreError> {
         // With segments below 1 MiB, the ring's headroom would leave no space for the largest
         // record.
         if options.segment_bytes == 0 || !options.segment_bytes.is_multiple_of(1 << 20) {
             let found = options.segment_bytes;
-            return Err(DiskStoreError::Options(format!(
+            return Err(StoreError::Options(format!(
                 "a log segment has {found} bytes; give a multiple of 1 MiB"
             )));
         }
@@ -117,7 +118,7 @@ impl DiskStore {
             segments: options.segments,
             capacity_bytes: options.capacity_bytes,
         };
-        Ok(SlotStore::format(disk, &options, consent)?)
+        SlotStore::format(disk, &options, consent)
     }
 
     /// Opens a disk: reads the superblock and the WAL, and indexes the unapplied records. The store
@@ -126,7 +127,7 @@ impl DiskStore {
         disk: &mut dyn Disk,
         pool: BufPool,
         options: DiskStoreOptions,
-    ) -> Result<(Self, RecoveryReport), DiskStoreError> {
+    ) -> Result<(Self, RecoveryReport), StoreError> {
         Self::open_disk(disk, pool, options)
     }
 
@@ -135,11 +136,7 @@ impl DiskStore {
     ///
     /// It does nothing if the WAL already matches `wanted`, or if the WAL is to stay on a raw
     /// device, where its region is fixed.
-    pub fn shape_log(
-        &mut self,
-        disk: &mut dyn Disk,
-        wanted: &WantedLog,
-    ) -> Result<(), DiskStoreError> {
+    pub fn shape_log(&mut self, disk: &mut dyn Disk, wanted: &WantedLog) -> Result<(), StoreError> {
         let used = self.journal.wal.ring();
         self.log_migration.shape(disk, wanted, used, &mut self.storage.store, &mut self.out)
     }
@@ -276,7 +273,7 @@ impl DiskStore {
         stripe: StripeId,
         replica: ReplicaId,
         replica_label: Arc<[u8]>,
-    ) -> Result<(), DiskStoreError> {
+    ) -> Result<(), StoreError> {
         self.controller().take_replica_label(stripe, replica, replica_label)
     }
 

@@ -4,7 +4,7 @@
 //! where that of an undivided disk does, and its id names the other parts.
 
 use crate::{
-    DiskStore, DiskStoreError, DiskStoreOptions, FormatOptions, RecoveryReport, StoreError,
+    DiskStore, DiskStoreOptions, FormatOptions, RecoveryReport, StoreError,
     disk_store::DriveLoads,
     store::{
         DriveShares, check_blank, check_reopen, drive_of_further_parts, part_sizes,
@@ -107,7 +107,7 @@ impl Drive {
         id: DriveId,
         options: &FormatOptions,
         consent: &WipeConsent,
-    ) -> Result<(), DiskStoreError> {
+    ) -> Result<(), StoreError> {
         let failed =
             |source| StoreError::Io { context: "cannot divide the disk".to_owned(), source };
         let device =
@@ -211,7 +211,7 @@ impl Drive {
         disk: &mut dyn Disk,
         pool: &BufPool,
         options: DiskStoreOptions,
-    ) -> Result<(DiskStore, RecoveryReport), DiskStoreError> {
+    ) -> Result<(DiskStore, RecoveryReport), StoreError> {
         let (mut part, report) = DiskStore::open(disk, pool.clone(), options.clone())?;
         if report.suspect || !part.exceeds_unapplied_limit() {
             return Ok((part, report));

@@ -17,11 +17,11 @@ mod store;
 
 pub use catchup::CatchUpProgress;
 pub use disk_store::{
-    ClaimBalance, ClaimPurpose, DIGEST_SLOTS_MAX, DiskSpace, DiskStore, DiskStoreError,
-    DiskStoreOptions, EntryBody, EntryMeta, EntryMetaError, Event, Extents, FillError, FillPass,
-    FormatOptions, FreshSlots, HOLD_MS_MAX, LogSpace, META_VERSION, MapCacheUsage, MetaOp,
-    NewVolume, REPLICA_LABEL_BYTES_MAX, REVERT_MARKER_VERSION, ReadError, ReadSegments,
-    RecoveryReport, ReplicaLayers, Shortage, SlotDigest, SpareSpace, Tag, VolumeReport, WantedLog,
+    ClaimBalance, ClaimPurpose, DIGEST_SLOTS_MAX, DiskSpace, DiskStore, DiskStoreOptions,
+    EntryBody, EntryMeta, EntryMetaError, Event, Extents, FillError, FillPass, FormatOptions,
+    FreshSlots, HOLD_MS_MAX, LogSpace, META_VERSION, MapCacheUsage, MetaOp, NewVolume,
+    REPLICA_LABEL_BYTES_MAX, REVERT_MARKER_VERSION, ReadError, ReadSegments, RecoveryReport,
+    ReplicaLayers, Shortage, SlotDigest, SpareSpace, Tag, VolumeReport, WantedLog,
 };
 pub use drive::{Drive, PART_PREFIX};
 pub use lease::{FENCED_PER_GRANT_MAX, HOLDERS_MAX, LeaseGranter, SharedGranter};

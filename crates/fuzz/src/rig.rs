@@ -3,8 +3,8 @@
 use crate::target::shared_pool;
 use holdfast_io::{Disk as _, IoQueue};
 use holdfast_replica::{
-    DiskStore, DiskStoreError, DiskStoreOptions, Event, FormatOptions, NewVolume, ReadError,
-    RecoveryReport, Tag,
+    DiskStore, DiskStoreOptions, Event, FormatOptions, NewVolume, ReadError, RecoveryReport,
+    StoreError, Tag,
 };
 use holdfast_testkit::disk::{Image, TestDisk};
 use holdfast_testkit::pick;
@@ -45,7 +45,7 @@ impl FuzzedStore {
         }
     }
 
-    pub(crate) fn open(mut disk: TestDisk) -> Result<(Self, RecoveryReport), DiskStoreError> {
+    pub(crate) fn open(mut disk: TestDisk) -> Result<(Self, RecoveryReport), StoreError> {
         let (disk_store, report) = DiskStore::open(&mut disk, shared_pool(), options())?;
         let (events, queue) = (Vec::new(), IoQueue::new());
         Ok((Self { disk, disk_store, events, queue, next_tag: 1 }, report))

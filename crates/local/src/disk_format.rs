@@ -8,7 +8,7 @@ use holdfast_io::{
     Disk,
     signature::{DeviceInstance, Fingerprint, WipeConsent, forget_partitions},
 };
-use holdfast_replica::{DiskStore, DiskStoreError, Drive, FormatOptions};
+use holdfast_replica::{DiskStore, Drive, FormatOptions, StoreError};
 use holdfast_types::{DiskId, DriveId};
 use std::path::Path;
 
@@ -18,7 +18,7 @@ pub(crate) fn format(
     config: &DiskConfig,
     log: WalLayout,
     overwrite: &[Fingerprint],
-) -> Result<(), DiskStoreError> {
+) -> Result<(), StoreError> {
     let (options, consent) = options(config, log, overwrite);
     let id = DiskStore::format_over(disk, DiskId::random(), &options, &consent)?;
     announce(config, id.drive());
@@ -31,16 +31,16 @@ pub(crate) fn format_divided(
     config: &DiskConfig,
     log: WalLayout,
     overwrite: &[Fingerprint],
-) -> Result<(), DiskStoreError> {
+) -> Result<(), StoreError> {
     let (id, (options, consent)) =
         (DriveId::random().divided_into(parts), options(config, log, overwrite));
     Drive::format(&config.path, id, &options, &consent).map(|()| announce(config, id))
 }
 
 /// Checks that a device is blank or may be overwritten. This call blocks.
-pub(crate) fn check_device(path: &Path, overwrite: &[Fingerprint]) -> Result<(), DiskStoreError> {
+pub(crate) fn check_device(path: &Path, overwrite: &[Fingerprint]) -> Result<(), StoreError> {
     let consent = WipeConsent { device: device_instance(path), given: overwrite.to_vec() };
-    Ok(Drive::check_blank_device(path, &consent)?)
+    Drive::check_blank_device(path, &consent)
 }
 
 fn options(

@@ -26,7 +26,7 @@ use holdfast_engine::runtime::{DiskChangeError, DiskParts, ShardHandle};
 use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, Disk, fault};
 use holdfast_meta::{Catalogue, ReplicaMember};
 use holdfast_replica::{
-    DiskStore, DiskStoreError, DiskStoreOptions, SpareSpace, WantedLog, disk_ids_at,
+    DiskStore, DiskStoreOptions, SpareSpace, StoreError, WantedLog, disk_ids_at,
     drive_of_further_parts,
 };
 use holdfast_types::{DriveId, NodeId, ReplicaId, StripeId};
@@ -77,10 +77,8 @@ pub fn format_if_needed(
         _ => disk_format::format_divided(parts, &prepared.config, log, &store.overwrite),
     };
     match formatted {
-        Ok(()) | Err(DiskStoreError::AlreadyFormatted) => Ok(()),
-        Err(source @ DiskStoreError::Occupied { .. })
-            if drive_without_first_part(path).is_some() =>
-        {
+        Ok(()) | Err(StoreError::AlreadyFormatted) => Ok(()),
+        Err(source @ StoreError::Occupied { .. }) if drive_without_first_part(path).is_some() => {
             Err(damaged(source.to_string()))
         }
         Err(source) => Err(NodeError::Disk { path: path.clone(), source: source.into() }),
@@ -134,7 +132,7 @@ fn reconfigure_wal(
     store: &StoreConfig,
     log_disk: Option<&LogDisk>,
     extent: &DiskSize,
-) -> Result<(), DiskStoreError> {
+) -> Result<(), StoreError> {
     let (segment_bytes, segments) = disk_store.log_shape();
     let held = WalLayout { segment_bytes, segments };
     let log_disk = log_disk.filter(|log_disk| !log_disk.leave);
@@ -216,14 +214,14 @@ pub fn open(
         }
     };
     let opened = match recovered {
-        Err(DiskStoreError::NotFormatted) if prepared.may_format && parts == 1 => {
+        Err(StoreError::NotFormatted) if prepared.may_format && parts == 1 => {
             let log = extent.log(store, 1);
             let _watch = setup::watch("formatting", &path);
             disk_format::format(&mut *disk, config, log, &store.overwrite).map_err(unusable)?;
             DiskStore::open(&mut *disk, pool.clone(), options())
         }
-        Err(DiskStoreError::NotFormatted) if parts > 1 => {
-            Err(DiskStoreError::Damaged(NO_SUPERBLOCKS.to_owned()))
+        Err(StoreError::NotFormatted) if parts > 1 => {
+            Err(StoreError::Damaged(NO_SUPERBLOCKS.to_owned()))
         }
         other => other,
     };
@@ -281,7 +279,7 @@ pub fn volumes_with_missing_replicas(
 pub fn with_salvage_advice(error: NodeError) -> NodeError {
     match &error {
         NodeError::Disk { path, source }
-            if let DiskStoreError::Damaged(cause) = &**source
+            if let StoreError::Damaged(cause) = &**source
                 && disk_ids_at(path)
                     .is_ok_and(|ids| ids.iter().any(|id| id.drive().is_divided())) =>
         {

@@ -4,7 +4,7 @@
 use crate::config::FORMAT_VERSION;
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{MetaError, Rejected};
-use holdfast_replica::DiskStoreError;
+use holdfast_replica::StoreError;
 use holdfast_types::{DriveId, NodeId};
 use std::{io, path::PathBuf};
 use tokio::task::JoinError;
@@ -127,7 +127,7 @@ pub enum NodeError {
     LogDisk { path: PathBuf, source: io::Error },
     /// The disk's store cannot be used.
     #[error("cannot use the disk {}: {source}{}", path.display(), remedy(source))]
-    Disk { path: PathBuf, source: Box<DiskStoreError> },
+    Disk { path: PathBuf, source: Box<StoreError> },
     /// The quick start volume exists with a different size or block size.
     #[error(
         "volume {name} exists with {held}; leave --size and --block-size out, or choose another --volume"
@@ -142,9 +142,9 @@ pub enum NodeError {
 }
 
 /// The remedy for a disk error whose message does not include one.
-fn remedy(error: &DiskStoreError) -> &'static str {
+fn remedy(error: &StoreError) -> &'static str {
     match error {
-        DiskStoreError::TooSmall { .. } => {
+        StoreError::TooSmall { .. } => {
             "; free up space, or use another disk (--disk) or a smaller write-ahead log \
              (--wal-segment-mib)"
         }

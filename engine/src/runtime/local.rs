@@ -209,7 +209,7 @@ impl Shard {
             let held = disk_store.and_then(|(_, it)| it.volume_report(stripe));
             // A new replica may have taken the place of the one that the caller has examined.
             if held.is_some_and(|held| held.replica != replica) {
-                return Err(holdfast_replica::DiskStoreError::VolumeExists(stripe).into());
+                return Err(holdfast_replica::StoreError::VolumeExists(stripe).into());
             }
             core.delete_replica(disk, stripe, now_ms)
         })

@@ -39,7 +39,7 @@ impl ShardCore {
         let found = self.disks.find(disk).and_then(|at| self.disks.get(at));
         let disk_store = found.ok_or(ReplicaError::NoDisk(disk))?;
         match disk_store.failure() {
-            Some(failure) => Err(holdfast_replica::DiskStoreError::Disk(failure.clone()).into()),
+            Some(failure) => Err(holdfast_replica::StoreError::Disk(failure.clone()).into()),
             None => Ok(disk_store),
         }
     }

@@ -2,7 +2,7 @@
 
 use holdfast_engine::runtime::{DiskParts, SetProposal, ShardHandle, ShardParts};
 use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, FaultDisk, open_disk};
-use holdfast_replica::{DiskStore, DiskStoreError, DiskStoreOptions, FormatOptions};
+use holdfast_replica::{DiskStore, DiskStoreOptions, FormatOptions, StoreError};
 use holdfast_types::{DiskId, NodeId};
 use std::path::Path;
 use tempfile::TempDir;
@@ -55,12 +55,12 @@ pub(crate) async fn spawn(
 ) -> (ShardHandle, DiskId) {
     let Settings { backend, segments, capacity_bytes, lease_ms, shrink_after_ms, .. } = settings;
     let (root, label) = (root.to_owned(), root.display().to_string());
-    let build = move || -> Result<_, DiskStoreError> {
+    let build = move || -> Result<_, StoreError> {
         let pool = BufPool::new(settings.pool_bytes);
         let mut disk = open_disk(&root, backend, std::slice::from_ref(&pool)).unwrap();
         let options = DiskStoreOptions::new(16 << 20, 8 << 20, 4 << 20);
         let mut opened = DiskStore::open(&mut *disk, pool.clone(), options.clone());
-        if matches!(opened, Err(DiskStoreError::NotFormatted)) {
+        if matches!(opened, Err(StoreError::NotFormatted)) {
             let format = FormatOptions { segment_bytes: 4 << 20, segments, capacity_bytes };
             DiskStore::format(&mut *disk, &format)?;
             opened = DiskStore::open(&mut *disk, pool.clone(), options);

@@ -2,7 +2,7 @@
 //! initiator (RFC 7143, §6.3, §11.12, §11.13).
 
 use super::{
-    Targets,
+    Target, Targets,
     chap::{CHALLENGE_BYTES, Chap},
     parameters::{KeyResponse, Parameters, RECEIVE_BYTES_MAX},
     pdu::{PduHeader, SerialNumber, at, flag, request, response},
@@ -77,7 +77,7 @@ impl LoginRefusal {
 }
 
 /// The identity of an initiator that logs in.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoginIdentity {
     /// The initiator's iSCSI name.
     pub initiator: String,
@@ -127,7 +127,7 @@ impl LoginStage {
 }
 
 /// A login in progress.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Login {
     /// The handle that the session gets if the login succeeds.
     tsih: u16,
@@ -157,7 +157,24 @@ impl Login {
     /// and challenge.
     #[must_use]
     pub(super) fn new(tsih: u16, random: [u8; CHALLENGE_BYTES + 1]) -> Self {
-        Self { tsih, random, ..Self::default() }
+        Self {
+            tsih,
+            random,
+            chap: None,
+            stage: None,
+            requests: 0,
+            identity: LoginIdentity { initiator: String::new(), isid: [0; 6], user: None },
+            target: None,
+            discovery: false,
+            parameters: Parameters::default(),
+            stat_sn: SerialNumber(0),
+            cmd_sn: SerialNumber(0),
+            partial: Vec::new(),
+            response_text: TextPairs::default(),
+            declared: false,
+            seen: Vec::new(),
+            held: None,
+        }
     }
 
     #[must_use]
@@ -444,7 +461,7 @@ impl Login {
     fn redirect_or_refuse(&mut self, targets: &dyn Targets) -> LoginRefusal {
         let name = self.target.as_deref().unwrap_or_default();
         let all = targets.targets();
-        let portal = all.iter().find(|target| target.name == name).map(|it| it.portals.first());
+        let portal = all.iter().find(|target| target.name == name).map(Target::first_portal);
         match portal {
             None => {
                 LoginRefusal::new(LoginFailure::NotFound, format!("there is no target {name:?}"))
@@ -490,6 +507,12 @@ impl Login {
             .with_data_bytes(text.bytes().len());
         self.stat_sn = self.stat_sn.plus(1);
         LoginResponse { header, text }
+    }
+}
+
+impl Target {
+    fn first_portal(&self) -> Option<&super::Portal> {
+        self.portals.first()
     }
 }
 

@@ -11,7 +11,7 @@ pub(crate) mod rejoin;
 pub(crate) mod replica_label;
 
 use crate::disk_store::{
-    DiskStoreError, Event, NewVolume, Tag,
+    Event, NewVolume, StoreError, Tag,
     control::rejoin::Resets,
     control::replica_label::ReplicaLabels,
     state::{
@@ -140,7 +140,7 @@ impl ControlHandler<'_> {
         }
     }
 
-    fn try_create(&mut self, tag: Tag, new: &NewVolume) -> Result<(), DiskStoreError> {
+    fn try_create(&mut self, tag: Tag, new: &NewVolume) -> Result<(), StoreError> {
         if let Some(error) = self.health.failure() {
             return Err(error.clone().into());
         }
@@ -148,12 +148,12 @@ impl ControlHandler<'_> {
             return Err(damaged_log());
         }
         if self.replicas.number(new.stripe).is_some() {
-            return Err(DiskStoreError::VolumeExists(new.stripe));
+            return Err(StoreError::VolumeExists(new.stripe));
         }
         let state = blank_state(new);
         let log = ReplicaLog::new(Lsn::ZERO, Epoch::ZERO, Epoch::ZERO, Vec::new(), new.blocks);
         if !self.storage.store.add_volume(state) {
-            return Err(DiskStoreError::TooManyVolumes);
+            return Err(StoreError::TooManyVolumes);
         }
         let replica = Replica::new(new.stripe, new.replica, new.history, log, false);
         let replica_no = self.replicas.add(Replica { encrypted: new.encrypted, ..replica });
@@ -164,7 +164,7 @@ impl ControlHandler<'_> {
     pub(crate) fn take_delete(&mut self, tag: Tag, id: StripeId) {
         let result = match (self.health.failure(), self.replicas.serving(id)) {
             (Some(error), _) => Err(error.clone().into()),
-            (None, Err(_)) => Err(DiskStoreError::NoVolume(id)),
+            (None, Err(_)) => Err(StoreError::NoVolume(id)),
             // Reject the deletion: a damaged WAL cannot record it, so replay would restore the
             // replica.
             (None, Ok(_)) if self.health.is_damaged() => Err(damaged_log()),
@@ -321,8 +321,8 @@ fn promise(
     })
 }
 
-pub(crate) fn damaged_log() -> DiskStoreError {
-    DiskStoreError::Damaged("its log is damaged and accepts no entries".to_owned())
+pub(crate) fn damaged_log() -> StoreError {
+    StoreError::Damaged("its log is damaged and accepts no entries".to_owned())
 }
 
 /// The state of a replica that has never been written.

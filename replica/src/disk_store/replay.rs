@@ -7,7 +7,7 @@
 //! does nothing.
 
 use crate::disk_store::{
-    DiskStoreError, NewVolume,
+    NewVolume, StoreError,
     control::blank_state,
     meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, MetaOp},
     state::record::{LogOp, LogRecord, WalLocation},
@@ -191,16 +191,16 @@ impl<'a> Replay<'a> {
         }
     }
 
-    pub(crate) fn finish(self, suspect: bool) -> Result<Replayed, DiskStoreError> {
+    pub(crate) fn finish(self, suspect: bool) -> Result<Replayed, StoreError> {
         if let Some(fault) = self.fault {
-            return Err(DiskStoreError::Damaged(fault));
+            return Err(StoreError::Damaged(fault));
         }
         // Tolerate entries of unknown replicas only in a damaged log, which may have lost their
         // deletion entry.
         if let Some(unknown) = self.unknown_replicas.difference(&self.deleted).next()
             && !suspect
         {
-            return Err(DiskStoreError::Damaged(format!(
+            return Err(StoreError::Damaged(format!(
                 "the log has entries of replica {unknown}, which is not on this disk"
             )));
         }
@@ -221,7 +221,7 @@ impl<'a> Replay<'a> {
             if let Some((gap, _)) = gap {
                 let gap = *gap;
                 if !suspect {
-                    return Err(DiskStoreError::Damaged(format!(
+                    return Err(StoreError::Damaged(format!(
                         "the log of volume {} has a gap before record {gap}",
                         replica.state.stripe
                     )));

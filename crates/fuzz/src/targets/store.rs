@@ -12,7 +12,7 @@ use crate::{
     rig::FuzzedStore,
 };
 use base::{BaseImage, EPOCH, VOLUMES};
-use holdfast_replica::{DiskStoreError, ReadError, StoreError, inspect};
+use holdfast_replica::{ReadError, StoreError, inspect};
 use holdfast_testkit::disk::{Image, TestDisk};
 use holdfast_types::{BlockNo, BlockRange, StripeId};
 
@@ -156,7 +156,7 @@ fn check_inspection(image: &Image, labels: &mut Labels) {
 fn open(base: &BaseImage, image: Image, forged: bool, labels: &mut Labels) {
     let (mut rig, report) = match FuzzedStore::open(TestDisk::over(image)) {
         Ok(opened) => opened,
-        Err(DiskStoreError::Damaged(why)) => return damaged("open", &why, labels),
+        Err(StoreError::Damaged(why)) => return damaged("open", &why, labels),
         Err(error) => {
             return labels.see(format_args!("open: {}", name_of(&format!("{error:?}"))));
         }

@@ -18,7 +18,7 @@
 //! are ignored. After that, the old ring is no longer needed.
 
 use crate::disk_store::{
-    DiskStoreError, WantedLog,
+    StoreError, WantedLog,
     apply::pass::ApplyPass,
     control::PendingControlOps,
     read::requests::ClientQueries,
@@ -134,10 +134,10 @@ impl LogMigration {
         used: &Ring,
         store: &mut SlotStore,
         out: &mut OutputQueues,
-    ) -> Result<(), DiskStoreError> {
+    ) -> Result<(), StoreError> {
         let WantedLog { segment_bytes, segments, apart, once_used } = *wanted;
         let config = RingConfig { segment_bytes, segments }.validate();
-        let config = config.map_err(|error| DiskStoreError::Options(error.to_string()))?;
+        let config = config.map_err(|error| StoreError::Options(error.to_string()))?;
         // Release the rings that an earlier move, completed or abandoned, left behind.
         for (file, bytes) in store.spare_logs(disk) {
             self.reclaim(file, 0, bytes, out);

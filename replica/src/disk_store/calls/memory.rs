@@ -1,7 +1,7 @@
 //! The calls that keep a disk store within the node's memory budget (ADR 0099).
 
 use crate::MemoryShare;
-use crate::disk_store::{DiskStore, DiskStoreError};
+use crate::disk_store::{DiskStore, StoreError};
 use holdfast_io::{Disk, IoQueue};
 
 impl DiskStore {
@@ -33,7 +33,7 @@ impl DiskStore {
 
     /// Runs ordinary apply passes until they can do no more. No operation is in flight afterwards, so
     /// the disk can be opened again. This call blocks.
-    pub(crate) fn apply_and_close(mut self, disk: &mut dyn Disk) -> Result<(), DiskStoreError> {
+    pub(crate) fn apply_and_close(mut self, disk: &mut dyn Disk) -> Result<(), StoreError> {
         let (mut queue, mut done) = (IoQueue::new(), Vec::new());
         self.drain();
         loop {
@@ -43,7 +43,7 @@ impl DiskStore {
                 disk.wait(&mut done);
                 done.drain(..).for_each(|completion| self.complete(completion));
             } else if !self.wants_turn() {
-                return self.failure().map_or(Ok(()), |it| Err(DiskStoreError::Disk(it.clone())));
+                return self.failure().map_or(Ok(()), |it| Err(StoreError::Disk(it.clone())));
             }
         }
     }

@@ -3,7 +3,7 @@
 //! serve as soon as the WAL has been read once.
 
 use crate::disk_store::{
-    DiskStore, DiskStoreError, DiskStoreOptions, RecoveryReport,
+    DiskStore, DiskStoreOptions, RecoveryReport,
     apply::log_migration::LogMigration,
     apply::pass::ApplyPass,
     control::PendingControlOps,
@@ -33,7 +33,7 @@ impl DiskStore {
         disk: &mut dyn Disk,
         pool: BufPool,
         options: DiskStoreOptions,
-    ) -> Result<(Self, RecoveryReport), DiskStoreError> {
+    ) -> Result<(Self, RecoveryReport), StoreError> {
         let (mut store, log) = SlotStore::open(disk, pool.clone(), options.map_cache_bytes)?;
         // Sync first, so that recovery does not verify fresh-slot data that is only in a cache.
         let (data, _) = store.location(PhysSlot(0));
@@ -94,7 +94,7 @@ fn replica_of(
     found: FoundReplica,
     storage: &mut Storage,
     damaged: bool,
-) -> Result<Replica, DiskStoreError> {
+) -> Result<Replica, StoreError> {
     let state = found.state;
     let mut log = ReplicaLog::new(
         state.applied,
@@ -112,7 +112,7 @@ fn replica_of(
                 continue;
             }
             if !damaged {
-                return Err(DiskStoreError::Damaged(format!(
+                return Err(StoreError::Damaged(format!(
                     "the log of volume {} names slot {slot}, which is in use",
                     state.stripe
                 )));
@@ -156,14 +156,14 @@ fn replica_of(
 fn sync_replica_list(
     store: &mut SlotStore,
     found: Vec<FoundReplica>,
-) -> Result<Vec<FoundReplica>, DiskStoreError> {
+) -> Result<Vec<FoundReplica>, StoreError> {
     let (gone, live): (Vec<_>, Vec<_>) = found.into_iter().partition(|replica| replica.deleted);
     for replica in gone.iter().filter(|replica| !replica.is_new) {
         store.remove_volume(replica.state.stripe);
     }
     for replica in live.iter().filter(|replica| replica.is_new) {
         if !store.add_volume(VolumeState { epochs: Vec::new(), ..replica.state.clone() }) {
-            return Err(DiskStoreError::Damaged(format!(
+            return Err(StoreError::Damaged(format!(
                 "the log creates volume {}, which is here already",
                 replica.state.stripe
             )));
@@ -172,25 +172,7 @@ fn sync_replica_list(
     Ok(live)
 }
 
-impl From<StoreError> for DiskStoreError {
-    fn from(error: StoreError) -> Self {
-        match error {
-            StoreError::NotFormatted => Self::NotFormatted,
-            StoreError::AlreadyFormatted => Self::AlreadyFormatted,
-            StoreError::Foreign(what) => Self::Foreign(what),
-            StoreError::Occupied { held, fingerprint } => Self::Occupied { held, fingerprint },
-            StoreError::Options(what) => Self::Options(what),
-            StoreError::NewerFormat { found, supported } => Self::NewerFormat { found, supported },
-            StoreError::Damaged(what) => Self::Damaged(what),
-            StoreError::WalDiskMissing(_) => Self::WalDiskMissing(error.to_string()),
-            StoreError::TooSmall { available, needed } => Self::TooSmall { available, needed },
-            StoreError::Disk(error) => Self::Disk(error),
-            StoreError::Io { context, source } => Self::Io { context, source },
-        }
-    }
-}
-
-impl From<RecoverError> for DiskStoreError {
+impl From<RecoverError> for StoreError {
     fn from(error: RecoverError) -> Self {
         match error {
             RecoverError::Disk(error) => Self::Disk(error),

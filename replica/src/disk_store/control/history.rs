@@ -9,7 +9,7 @@
 //! a damaged WAL must be reset first (see `rejoin`), because that WAL accepts no entries.
 
 use crate::disk_store::{
-    DiskStoreError, Event, Tag,
+    Event, StoreError, Tag,
     control::{ControlHandler, damaged_log},
     state::{
         control_op::{ControlKind, ControlOp},
@@ -34,14 +34,14 @@ impl ControlHandler<'_> {
                 return Err(damaged_log());
             }
             let Some(replica) = self.replicas.get_mut(replica_no) else {
-                return Err(DiskStoreError::NoVolume(id));
+                return Err(StoreError::NoVolume(id));
             };
             if replica.suspect {
                 return Err(damaged_log());
             }
             let promised = replica.log.promised();
             if epoch < promised {
-                return Err(DiskStoreError::Fenced { stripe: id, promised });
+                return Err(StoreError::Fenced { stripe: id, promised });
             }
             // The old history's engine is rejected from now on. A repeated call is logged again,
             // because its first entry may not be durable yet.

@@ -31,7 +31,7 @@
 //! [`DiskStore::reset`]: crate::disk_store::DiskStore::reset
 
 use crate::disk_store::{
-    DiskStoreError, Event, Tag,
+    Event, StoreError, Tag,
     control::ControlHandler,
     state::{
         control_op::{ControlKind, ControlOp},
@@ -89,14 +89,14 @@ impl ControlHandler<'_> {
         let result = match self.copy_of(id, replica_id) {
             Err(error) => Err(error),
             Ok(replica_no) => match self.replicas.get_mut(replica_no) {
-                None => Err(DiskStoreError::NoVolume(id)),
+                None => Err(StoreError::NoVolume(id)),
                 Some(replica) if !replica.suspect => Ok(()),
-                Some(replica) if replica.map_lost => Err(DiskStoreError::Damaged(
+                Some(replica) if replica.map_lost => Err(StoreError::Damaged(
                     "a part of the replica's map is lost, so the replica must be deleted"
                         .to_owned(),
                 )),
                 Some(replica) if epoch == Epoch::ZERO || replica.heard < epoch => {
-                    Err(DiskStoreError::NotYetFenced { stripe: id, epoch })
+                    Err(StoreError::NotYetFenced { stripe: id, epoch })
                 }
                 Some(_) => return self.begin_reset(tag, replica_no),
             },
@@ -159,14 +159,14 @@ impl ControlHandler<'_> {
         &self,
         id: StripeId,
         replica_id: ReplicaId,
-    ) -> Result<ReplicaNo, DiskStoreError> {
+    ) -> Result<ReplicaNo, StoreError> {
         if let Some(error) = self.health.failure() {
             return Err(error.clone().into());
         }
-        let replica_no = self.replicas.serving(id).map_err(|_| DiskStoreError::NoVolume(id))?;
+        let replica_no = self.replicas.serving(id).map_err(|_| StoreError::NoVolume(id))?;
         match self.replicas.get(replica_no) {
             Some(replica) if replica.id == replica_id && replica.created => Ok(replica_no),
-            _ => Err(DiskStoreError::NoVolume(id)),
+            _ => Err(StoreError::NoVolume(id)),
         }
     }
 }
@@ -209,9 +209,7 @@ impl Resets {
                     (replica.suspect, replica.torn) = (false, Torn::Unknown);
                     Ok(())
                 }
-                None => {
-                    Err(DiskStoreError::Damaged("the replica was deleted meanwhile".to_owned()))
-                }
+                None => Err(StoreError::Damaged("the replica was deleted meanwhile".to_owned())),
             };
             out.emit(Event::VolumeChanged { tag: reset.tag, result });
         }

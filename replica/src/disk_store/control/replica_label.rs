@@ -3,7 +3,7 @@
 //! A label has no WAL entry. The next checkpoint persists it, and one is scheduled soon. A crash
 //! before then restores the previous label, so it suits only data that can be written again.
 
-use crate::disk_store::{DiskStoreError, control::ControlHandler};
+use crate::disk_store::{StoreError, control::ControlHandler};
 use holdfast_types::{ReplicaId, StripeId};
 use std::sync::Arc;
 
@@ -45,17 +45,17 @@ impl ControlHandler<'_> {
         stripe: StripeId,
         replica_id: ReplicaId,
         replica_label: Arc<[u8]>,
-    ) -> Result<(), DiskStoreError> {
+    ) -> Result<(), StoreError> {
         if replica_label.len() > REPLICA_LABEL_BYTES_MAX {
             let cause = format!(
                 "a replica label has {} bytes, but at most {REPLICA_LABEL_BYTES_MAX} fit",
                 replica_label.len()
             );
-            return Err(DiskStoreError::Options(cause));
+            return Err(StoreError::Options(cause));
         }
         let replica_no = self.copy_of(stripe, replica_id)?;
         let Some(replica) = self.replicas.get_mut(replica_no) else {
-            return Err(DiskStoreError::NoVolume(stripe));
+            return Err(StoreError::NoVolume(stripe));
         };
         if replica.replica_label != replica_label {
             replica.replica_label = replica_label;

@@ -4,7 +4,7 @@
 //! one is durable. Recovery therefore never has to load a snapshot's map.
 
 use crate::disk_store::{
-    DiskStoreError, Event, NewVolume, Tag,
+    Event, NewVolume, StoreError, Tag,
     control::{blank_state, damaged_log},
     snapshot::tasks::SnapshotHandler,
     state::{
@@ -43,7 +43,7 @@ impl SnapshotHandler<'_> {
         }
     }
 
-    fn try_clone(&mut self, clone: &mut PendingClone) -> Result<(), DiskStoreError> {
+    fn try_clone(&mut self, clone: &mut PendingClone) -> Result<(), StoreError> {
         let PendingClone { new, origin, .. } = &*clone;
         if let Some(error) = self.health.failure() {
             return Err(error.clone().into());
@@ -55,16 +55,16 @@ impl SnapshotHandler<'_> {
             return Err(damaged_log());
         }
         if self.replicas.number(new.stripe).is_some() {
-            return Err(DiskStoreError::VolumeExists(new.stripe));
+            return Err(StoreError::VolumeExists(new.stripe));
         }
         let Some(snapshot) = self.storage.store.frozen_state(*origin) else {
             let mut logs = self.replicas.with_snapshot_ops().collect::<Vec<_>>().into_iter();
             let is_coming = logs.any(|replica_no| self.expedite_snapshot(replica_no, *origin));
-            return if is_coming { Ok(()) } else { Err(DiskStoreError::NoSnapshot(*origin)) };
+            return if is_coming { Ok(()) } else { Err(StoreError::NoSnapshot(*origin)) };
         };
         if new.blocks < snapshot.blocks || new.encrypted != snapshot.encrypted {
             let cause = "a clone must be as large as its snapshot, and encrypted if that is";
-            return Err(DiskStoreError::Options(cause.to_owned()));
+            return Err(StoreError::Options(cause.to_owned()));
         }
         let applied = snapshot.applied;
         if !clone.read_only
@@ -72,18 +72,14 @@ impl SnapshotHandler<'_> {
                 .storage
                 .has_space_to_share(self.storage.store.page_count(MapId::Frozen(*origin)))
         {
-            return if self.storage.store.can_grow() {
-                Ok(())
-            } else {
-                Err(DiskStoreError::NoRoom)
-            };
+            return if self.storage.store.can_grow() { Ok(()) } else { Err(StoreError::NoRoom) };
         }
         match self.storage.store.prepare_fork(*origin) {
             Ok(()) => {}
             Err(NotReady::Loading) => return Ok(()),
             Err(NotReady::Unreadable(Unreadable::Disk(error))) => return Err(error.into()),
             Err(NotReady::Unreadable(Unreadable::Damaged)) => {
-                return Err(DiskStoreError::Damaged(format!(
+                return Err(StoreError::Damaged(format!(
                     "the map of snapshot {origin} fails its checksum"
                 )));
             }
@@ -101,7 +97,7 @@ impl SnapshotHandler<'_> {
             ..blank_state(new)
         };
         if !self.storage.store.add_clone(state, *origin) {
-            return Err(DiskStoreError::TooManyVolumes);
+            return Err(StoreError::TooManyVolumes);
         }
         // Until the checkpoint, the replica rejects every call, because its WAL entries would
         // belong to no replica after a crash.

@@ -1,7 +1,7 @@
 //! A control operation on its way through the WAL.
 
 use crate::disk_store::{
-    DiskStoreError, Event, Tag,
+    Event, StoreError, Tag,
     meta::{EntryBody, EntryMeta},
     state::{
         health::DiskStoreHealth, replica::ReplicaNo, replicas::ReplicaTable,
@@ -105,7 +105,7 @@ impl ControlOp {
             | ControlKind::Delete => {
                 let error = match health.failure() {
                     Some(error) => error.clone().into(),
-                    None => DiskStoreError::NoVolume(self.id),
+                    None => StoreError::NoVolume(self.id),
                 };
                 Event::VolumeChanged { tag, result: Err(error) }
             }

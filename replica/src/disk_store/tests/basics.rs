@@ -6,7 +6,7 @@ use super::{
     rig::{MIB, TestStore, Writer, data, history, options, range, write_op},
 };
 use crate::disk_store::{
-    DiskStore, DiskStoreError, Event, FormatOptions, ReadError, read::status::EXTENTS_MAX,
+    DiskStore, Event, FormatOptions, ReadError, StoreError, read::status::EXTENTS_MAX,
     state::apply_phase::ApplyPhase,
 };
 use holdfast_io::{BufPool, Disk, IoQueue};
@@ -678,7 +678,7 @@ fn format_rejects_invalid_segment_sizes() {
         assert!(error.to_string().contains("multiple of 1 MiB"), "{error}");
         assert!(matches!(
             DiskStore::open(&mut disk, BufPool::new(0), options()),
-            Err(DiskStoreError::NotFormatted)
+            Err(StoreError::NotFormatted)
         ));
     }
 }

@@ -16,7 +16,7 @@ use holdfast_cluster::{
 use holdfast_engine::runtime::DiskChangeError;
 use holdfast_local::{DiskConfig, NodeError, StoreConfig, added_disks::AddedDisks, disks};
 use holdfast_meta::{Catalogue, Command, DiskSpec, FeatureLevel, ProposeError, Rejected};
-use holdfast_replica::DiskStoreError;
+use holdfast_replica::StoreError;
 use holdfast_types::{DriveId, NodeId};
 use holdfast_volumes::registration::disk_claim;
 use std::{path::Path, time::Duration};
@@ -214,7 +214,7 @@ fn record(added: &AddedDisks, config: DiskConfig) -> Result<bool, NodeError> {
 fn failed(context: &NodeContext, error: &NodeError) -> ErrorBody {
     let remedy = match error {
         // These errors already include their remedy.
-        NodeError::Disk { source, .. } if matches!(**source, DiskStoreError::Occupied { .. }) => "",
+        NodeError::Disk { source, .. } if matches!(**source, StoreError::Occupied { .. }) => "",
         NodeError::DamagedPart { .. }
         | NodeError::DuplicateDisk { .. }
         | NodeError::NotMounted { .. } => "",

@@ -19,7 +19,7 @@ use holdfast_reconcile::{
     AttachMode, DesiredAttachment, LocalDisk, ReplicaAction, attach_spec, replica_action,
     replica_list,
 };
-use holdfast_replica::{DiskStoreError, NewVolume, Tag};
+use holdfast_replica::{NewVolume, StoreError, Tag};
 use holdfast_types::{BLOCK_BYTES, NodeId};
 use std::{rc::Rc, time::Duration};
 
@@ -281,7 +281,7 @@ impl World {
         node: usize,
         process: &mut Process,
         tag: Tag,
-        result: &Result<(), DiskStoreError>,
+        result: &Result<(), StoreError>,
     ) {
         let Some((stripe, replica)) = process.creating.remove(&tag) else { return };
         if result.is_ok() {

@@ -12,7 +12,7 @@ use crate::{
     },
     model::Existence,
 };
-use holdfast_replica::{DiskStore, DiskStoreError, FsckOptions, VolumeReport, fsck};
+use holdfast_replica::{DiskStore, FsckOptions, StoreError, VolumeReport, fsck};
 use holdfast_types::{BlockNo, BlockRange, StripeId};
 
 /// The length of each read when a whole volume is verified.
@@ -63,7 +63,7 @@ impl World {
         let (mut disk_store, report) = match opened {
             Ok(opened) => opened,
             Err(_) if self.disk.is_off() => return Err(StopReason::PowerLost),
-            Err(DiskStoreError::Disk(_) | DiskStoreError::Io { .. })
+            Err(StoreError::Disk(_) | StoreError::Io { .. })
                 if self.disk.counts().io_errors > errors =>
             {
                 self.disk.set_faults(Faults::NONE);

@@ -15,7 +15,7 @@ use crate::{
     trace::Trace,
 };
 use holdfast_io::{BufPool, Disk, Op, OpenMode};
-use holdfast_replica::{DiskStore, DiskStoreError, FsckOptions, fsck};
+use holdfast_replica::{DiskStore, FsckOptions, StoreError, fsck};
 use holdfast_types::block_crc;
 use std::ops::Range;
 
@@ -102,7 +102,7 @@ fn formatted(
         if opens_empty(&mut disk, params, pool)? {
             // A disk that opens as formatted must refuse another format.
             let again = DiskStore::format(&mut disk, &params.format);
-            check_formatted(matches!(again, Err(DiskStoreError::AlreadyFormatted)), || {
+            check_formatted(matches!(again, Err(StoreError::AlreadyFormatted)), || {
                 format!("a formatted disk is formatted again: {again:?}")
             })?;
             return Ok((disk, counts));
@@ -142,7 +142,7 @@ fn opens_empty(
                 format!("a disk that was only formatted opens as {report:?}")
             })?;
         }
-        Err(DiskStoreError::NotFormatted) => return Ok(false),
+        Err(StoreError::NotFormatted) => return Ok(false),
         Err(error) => return Err(check_opens(&error)),
     }
     match fsck(disk, &FsckOptions { deep: true, ..FsckOptions::default() }) {
