@@ -27,7 +27,7 @@ use holdfast_meta::{
     Catalogue, Command, ProposeError, StripeRef,
     repair_controller::{ObservedState, RepairPolicy},
 };
-use holdfast_types::{NodeId, ReplicaId, StripeId, VolumeId};
+use holdfast_types::{ReplicaId, StripeId, VolumeId};
 use observer::Observer;
 use plan::{Baseline, Facts, Plan, Step, UncheckedKeys};
 use std::{
@@ -91,8 +91,6 @@ struct Term {
     baseline: Option<Baseline>,
     /// The stripes that were not settled when they were last examined.
     unsettled: BTreeSet<StripeId>,
-    /// The nodes of maintenance engines that have shown their keys, and are not asked again.
-    keyed_hosts: BTreeSet<(VolumeId, NodeId)>,
 }
 
 impl Controller for RepairController {
@@ -157,7 +155,11 @@ impl RepairController {
         let stripes: Vec<_> = catalogue.stripes().collect();
         self.cluster.work.add(Work::Resync, stripes.len());
         let scope = Scope::everything(self.cluster.node_ids());
-        let states = self.cluster.states(&scope, &topics(catalogue)).await;
+        let mut topics = topics(catalogue);
+        topics.extend(
+            catalogue.volumes().any(|it| it.inflow().is_some()).then_some(Topic::Transfers),
+        );
+        let states = self.cluster.states(&scope, &topics).await;
         let mut facts = self.digest(catalogue, stripes, &states);
         sharing::attribute(&states, &mut facts.observed);
         self.term.baseline = Some(Baseline::of(&facts));
@@ -181,12 +183,10 @@ impl RepairController {
         stripes: Vec<StripeRef<'a>>,
         states: &'a NodeStates,
     ) -> Facts<'a> {
-        let (Term { observer, baseline, unsettled, keyed_hosts, .. }, rules) =
+        let (Term { observer, baseline, unsettled, .. }, rules) =
             (&mut self.term, self.cluster.rules);
         let observed = observer.observe((catalogue, &stripes), states, rules, Instant::now());
-        keyed_hosts.retain(|&(volume, at)| catalogue.maintenance_attachment(volume) == Some(at));
-        let checked_keys = keyed_hosts.clone();
-        let facts = Facts { catalogue, rules, stripes, states, observed, checked_keys };
+        let facts = Facts { catalogue, rules, stripes, states, observed, checked_keys: [].into() };
         *unsettled = plan::unsettled(&facts);
         unsettled.extend(observer.awaited.keys().flat_map(|volume| volume.stripes()));
         // A new leader does not repeat the events of the old one.
@@ -205,9 +205,6 @@ impl RepairController {
             async move { volume_keys::can_maintain(&cluster, node, volume).await }
         };
         facts.observed.keyless.extend(self.key_holders.lacking(&pairs, Instant::now(), ask).await);
-        self.term
-            .keyed_hosts
-            .extend(pairs.iter().filter(|it| !facts.observed.keyless.contains(it)));
         facts.checked_keys.extend(pairs);
     }
 

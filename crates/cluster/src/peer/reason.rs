@@ -70,6 +70,11 @@ impl Fault {
         hangs.then(|| Self::new(FaultKind::StoreHung, "its metadata store hangs"))
     }
 
+    /// Orders a node's faults. A present outage outweighs a risk, and a failure explains a hang.
+    pub(super) fn weight(&self) -> (bool, bool) {
+        (self.stops_catalogue(), self.kind == FaultKind::StoreFailed)
+    }
+
     /// Whether the node would not even learn of work that the catalogue gives it.
     pub fn stops_catalogue(&self) -> bool {
         matches!(self.kind, FaultKind::StoreFailed | FaultKind::StoreHung)

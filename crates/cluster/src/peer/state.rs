@@ -92,12 +92,12 @@ pub struct NodeState {
 impl NodeState {
     /// Why the node gets no work, if it is unfit. This is the only definition of fitness.
     pub(crate) fn unfit(&self) -> Option<&Fault> {
-        self.faults.iter().max_by_key(|it| it.stops_catalogue())
+        self.faults.iter().max_by_key(|it| it.weight())
     }
 
     /// The fault that users see as the node's metadata fault. A hung store has its own condition.
     pub fn metadata_fault(&self) -> Option<&Fault> {
-        self.faults.iter().find(|it| it.kind != FaultKind::StoreHung)
+        self.faults.iter().filter(|it| it.kind != FaultKind::StoreHung).max_by_key(|it| it.weight())
     }
 
     /// The drives that complete no operation.

@@ -38,13 +38,14 @@ impl StripePlanner<'_> {
         }
     }
 
-    /// Moves a maintenance engine with a transfer, which may never end, off a node that is draining or
-    /// that lacks the transfer's key.
+    /// Moves a maintenance engine with a transfer, which may never end, off a node that is draining, is
+    /// unfit, or lacks the transfer's key.
     fn move_transfer(&self) -> Option<Command> {
         let at =
             self.stripe.volume.maintenance_node.filter(|_| self.stripe.volume.has_transfer())?;
-        let lacks_key = self.observed.keyless.contains(&(self.stripe.volume.id, at));
-        if self.catalogue.scheduling_state(at) != SchedulingState::Draining && !lacks_key {
+        let is_able =
+            self.is_fit(at) && !self.observed.keyless.contains(&(self.stripe.volume.id, at));
+        if is_able && self.catalogue.scheduling_state(at) != SchedulingState::Draining {
             return None;
         }
         let mut nodes = self.present().map(|copy| copy.node);

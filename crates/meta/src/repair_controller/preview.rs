@@ -127,6 +127,10 @@ pub(super) enum DrainObstacle {
     ReplicaMissing,
     #[error("no other disk is online and has enough free space; add a disk or a node")]
     NoSpace,
+    #[error(
+        "no other disk is available, and an unfit node takes no replica; see `holdfast explain`"
+    )]
+    Unfit,
     #[error("{0}")]
     Placement(Obstacle),
 }
@@ -141,6 +145,7 @@ impl DrainObstacle {
             Self::Unavailable(_) | Self::ReplicaMissing => {
                 "some of its replicas are unavailable; start their nodes"
             }
+            Self::Unfit => "no other disk is available; see `holdfast explain`",
             Self::NoSpace | Self::Placement(_) => "no other disk can take it; add a disk or a node",
         };
         format!(
@@ -176,7 +181,9 @@ impl StripePlanner<'_> {
         }
         pass.booked(stripe.id).map(Some).ok_or_else(|| {
             let obstacle = pass.obstacle(self.catalogue, stripe);
+            let has_unfit = !self.observed.unfit_nodes.is_empty();
             match obstacle.nearest() {
+                Some(Refusal::Unavailable) if has_unfit => DrainObstacle::Unfit,
                 Some(Refusal::Unavailable | Refusal::Space) => DrainObstacle::NoSpace,
                 _ => DrainObstacle::Placement(obstacle),
             }

@@ -1,6 +1,6 @@
 //! Decides the steps of a pass, with [`holdfast_meta::repair_controller`]. It performs no I/O.
 
-use super::{events, stuck::volumes_of};
+use super::events;
 use holdfast_cluster::{NodeStates, security::volume_keys};
 use holdfast_meta::{
     Catalogue, Command, Fullness, RebalanceRequest, StripeRef,
@@ -110,7 +110,7 @@ pub(super) fn for_all(
 }
 
 /// The engines that need a key for which their node has not been asked. A restore starts on any node
-/// with a replica, so its present engine counts too.
+/// with a replica, so the node of one that fails is asked too.
 fn unchecked_keys(facts: &Facts<'_>, commands: &[Command]) -> Vec<(VolumeId, NodeId)> {
     let restoring = |volume, node: Option<NodeId>| {
         volume_keys::target_key(facts.catalogue, volume).and(Some(volume).zip(node))
@@ -122,8 +122,11 @@ fn unchecked_keys(facts: &Facts<'_>, commands: &[Command]) -> Vec<(VolumeId, Nod
         Command::MaintenanceAttach { volume, node, .. } => restoring(volume, node),
         _ => None,
     });
-    let present = volumes_of(&facts.stripes).filter_map(|it| restoring(it.id, it.maintenance_node));
-    planned.chain(present).filter(|it| !facts.checked_keys.contains(it)).collect()
+    let failing = facts.states.known.iter().flat_map(|(&node, state)| {
+        let failing = state.transfers.iter().filter(|it| it.error.is_some());
+        failing.filter_map(move |it| restoring(it.volume, Some(node)))
+    });
+    planned.chain(failing).filter(|it| !facts.checked_keys.contains(it)).collect()
 }
 
 fn steps(facts: &Facts<'_>, commands: Vec<Command>) -> Vec<Step> {

@@ -1,8 +1,10 @@
 //! A standby in a second cluster: promotion, fencing and failback.
 
-use super::{cluster_with_store, has, moment, number, second_cluster};
+use super::{KEY, cluster_with_store, has, moment, number, second_cluster};
 use crate::snapshots::rig::{BYTES, CliCluster, MIB, nodes};
+use holdfast_tests::small_disk::SmallDisk;
 use jiff::Timestamp;
+use std::fs;
 
 /// Waits until the only standby has every write from before `at`.
 #[track_caller]
@@ -124,4 +126,28 @@ fn a_standby_follows_backups_and_growth_across_a_restart() {
     // The promoted volume continues the stored one, so its first backup uploads no data.
     assert_eq!(new.show("backup create copy")[0]["volume_id"], new.show("backup list")[0]["id"]);
     assert!(new.backups().len() == 3 && (store.counts().put_bytes as usize) < MIB / 8);
+}
+
+#[test]
+fn a_standby_leaves_a_node_whose_data_directory_is_full() {
+    let dir = tempfile::tempdir().unwrap();
+    let mount = SmallDisk::new(dir.path(), "small", 64 << 20).unwrap();
+    let rig = CliCluster::prepare(nodes(3));
+    let [data, disk, vault] =
+        [mount.path().join("data"), rig.root().join("own-disk"), rig.root().join("vault")];
+    [&data, &disk, &vault].into_iter().for_each(|it| fs::create_dir(it).unwrap());
+    std::os::unix::fs::symlink(data, rig.dir(2)).unwrap();
+    rig.exchange_disk(2, disk);
+    rig.serve(BYTES);
+    fs::write(rig.root().join("key"), KEY).unwrap();
+    rig.run(&format!("backup target add vault file://{} --key-file key", vault.display()));
+    let model = rig.fill();
+    rig.run("backup create demo");
+    rig.run("standby create demo --as copy --near node3");
+    rig.until("standby list", |it| it[0]["node"] == "node3");
+
+    mount.fill(0).unwrap();
+    rig.until("standby list", |it| it[0]["node"].is_string() && it[0]["node"] != "node3");
+    rig.run("standby promote copy --accept-data-loss");
+    rig.check_attached("copy", &model);
 }

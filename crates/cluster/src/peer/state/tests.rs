@@ -148,3 +148,17 @@ fn the_tags_are_pinned() {
     assert_eq!(tags(&state["waits"]), "cut_off_users longest_ms");
     assert_eq!(tags(&state["portals"]), "iscsi nvme");
 }
+
+#[test]
+fn a_present_outage_is_reported_before_a_risk() {
+    use FaultKind::{DataDirectory, StoreFailed, StoreHung};
+    for (kinds, unfit, shown) in [
+        (vec![DataDirectory, StoreFailed, StoreHung], StoreFailed, StoreFailed),
+        (vec![DataDirectory, StoreHung], StoreHung, DataDirectory),
+    ] {
+        let faults = kinds.into_iter().map(|kind| Fault::new(kind, "")).collect();
+        let state = NodeState { faults, ..NodeState::default() };
+        assert_eq!(state.unfit().map(|it| it.kind), Some(unfit));
+        assert_eq!(state.metadata_fault().map(|it| it.kind), Some(shown));
+    }
+}

@@ -104,6 +104,7 @@ pub(super) fn nodes(report: &mut Report<'_>) {
 fn down_node_remedy(evidence: &Evidence, node: NodeId) -> String {
     let has_replicas = evidence.disks.values().any(|it| it.node == node && it.replicas > 0);
     let (effect, replace) = match evidence.nodes[&node].is_tie_breaker && !has_replicas {
+        true if !evidence.nodes[&node].is_voter => ("It is a tie-breaker, but has no vote.", ""),
         true => (
             "It is a tie-breaker and holds no volume data, but the metadata group lacks its vote, so \
              the next failure of a voter can stop I/O.",
