@@ -38,6 +38,7 @@ mod wake;
 
 pub use backing::{BackingFault, BackingFile, FileIdentity, read_start};
 pub use choose::{BackendChoice, UnknownBackend, open_disk, open_disk_with_log};
+pub use directory::KEEP_FREE_BYTES;
 pub use extents::{DevicePart, EXTENT_BYTES, ExtentPool};
 pub use root::{DeviceClaim, LOG_DISK_PREFIX};
 pub use wake::DiskWake;

@@ -164,19 +164,21 @@ impl Growth {
         let (deadline, mut dismissal) = (Instant::now() + limit, pin!(dismissal));
         // Each round moves one replica of each stripe, and a cancelled move may need another.
         let mut rounds = Retry::every(POLL_INTERVAL).at_most(2 * MEMBERS_MAX);
+        let mut refused = self.volume.clone();
         while rounds.next().await {
             let (_, after) = self.outcome(&cluster.catalogue())?;
             let has_moved = tokio::select! {
                 biased;
-                () = &mut dismissal => false,
+                () = &mut dismissal => break,
                 has_moved = move_replicas(cluster, &after, deadline) => has_moved?,
             };
-            if !has_moved {
+            // The planner may have moved a replica since the refusal.
+            if !has_moved && plan::has_same_disks(&refused, &after) {
                 break;
             }
             errors::catch_up(cluster).await?;
-            let (now, _) = self.outcome(&cluster.catalogue())?;
-            refusal = match self.apply(cluster, &now).await {
+            (refused, _) = self.outcome(&cluster.catalogue())?;
+            refusal = match self.apply(cluster, &refused).await {
                 Err(refusal) if refusal.reason == Reason::NoPlace => refusal,
                 decided => return decided,
             };

@@ -136,10 +136,12 @@ impl SlotStore {
         self.growth_slots().min(self.shares().map_or(u64::MAX, |it| it.free_slots()))
     }
 
-    /// Returns how many of `more` slots of growth may never be promised. The data area keeps more free
-    /// slots when it is larger, and it cannot take a rest that is smaller than its last step.
-    pub(crate) fn growth_overhead(&self, more: u64) -> u64 {
-        if more == 0 { 0 } else { self.kept_of_growth(more) + GROWTH_SLOTS_LAST }
+    /// Returns how many slots may never be promised if the data area grows by `more`, out of a `supply`.
+    /// It keeps more free slots when it is larger. Of a supply that ends below its capacity, it cannot
+    /// take a rest that is smaller than its last step.
+    pub(crate) fn growth_overhead(&self, more: u64, supply: u64) -> u64 {
+        let has_rest = more > 0 && (supply < self.growth_slots() || self.shares.is_some());
+        self.kept_of_growth(more) + if has_rest { GROWTH_SLOTS_LAST } else { 0 }
     }
 
     /// Whether the data area can grow: it is below its capacity or has punched slots, and the last

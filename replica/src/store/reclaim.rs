@@ -100,6 +100,11 @@ impl SlotStore {
         }
     }
 
+    /// Whether surplus slots can go back to the underlying storage.
+    pub(crate) fn can_reclaim(&self) -> bool {
+        self.reclaim_state.possible
+    }
+
     /// Stops or resumes the return of free space.
     pub(crate) fn pause_reclaim(&mut self, is_paused: bool) {
         self.reclaim_state.is_paused = is_paused;

@@ -189,7 +189,7 @@ fn the_largest_reported_size_counts_the_trash_and_can_be_reserved() {
 }
 
 /// Asks a disk of `gib` for its largest reservation, in several layouts, and then makes it.
-fn reserve_the_largest_size(gib: u64, has_trash: bool) {
+fn reserve_the_largest_size(gib: u64, neighbour_gib: u64, has_trash: bool) {
     for (parts, stripes) in [(1, 1), (2, 1), (2, 2), (4, 1), (4, 4)] {
         let setup = Setup { nodes: 1, ..Setup::three().with(["--capacity", &format!("{gib}GiB")]) };
         let rig = &start(if parts == 1 { setup } else { setup.striped(parts) });
@@ -199,7 +199,11 @@ fn reserve_the_largest_size(gib: u64, has_trash: bool) {
             capacity["largest_bytes"].as_u64().unwrap() / MIB as u64
         };
         // Maps take a ninth, and each part may keep up to 128 MiB for itself.
-        let least = (gib << 10) * 8 / 9 - 128 * parts as u64;
+        let least = (gib << 10) * 8 / 9 - (neighbour_gib << 10) - 128 * parts as u64;
+        if neighbour_gib > 0 {
+            // A large part keeps large steps of growth, which it must return.
+            rig.run(&format!("volume create neighbour --size {neighbour_gib}GiB --reserve"));
+        }
         if has_trash {
             rig.run("cluster defaults --trash 1h");
             assert_eq!(fill(rig, VOLUME, 192, 1), 192);
@@ -213,13 +217,19 @@ fn reserve_the_largest_size(gib: u64, has_trash: bool) {
 
 #[test]
 fn the_largest_reported_size_of_an_empty_disk_can_be_reserved() {
-    reserve_the_largest_size(1, false);
-    reserve_the_largest_size(4, false);
+    reserve_the_largest_size(1, 0, false);
+    reserve_the_largest_size(4, 0, false);
 }
 
 #[test]
 fn a_small_trash_gives_way_to_a_large_reservation() {
-    reserve_the_largest_size(4, true);
+    reserve_the_largest_size(4, 0, true);
+}
+
+#[test]
+fn a_reservation_gets_the_space_that_another_part_keeps_ahead() {
+    reserve_the_largest_size(4, 1, false);
+    reserve_the_largest_size(4, 1, true);
 }
 
 #[test]

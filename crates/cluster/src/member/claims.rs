@@ -68,8 +68,9 @@ impl Claims {
     async fn send(
         &self,
         cluster: &Cluster,
-        query: fn(SpaceClaim) -> ReservedQuery,
+        query: impl Fn(SpaceClaim) -> ReservedQuery,
     ) -> BTreeMap<DriveId, ClaimState> {
+        let query = &query;
         let ask = |(node, claim): (NodeId, SpaceClaim)| async move {
             let drive = claim.drive;
             let query = PeerQuery::SharedSpace(SpaceQuery::Reserved(query(claim)));
@@ -147,7 +148,8 @@ impl Cluster {
         }
         let catalogue = self.catalogue();
         let probes = Claims::probes(&catalogue, &[], |_| true);
-        balances(&catalogue, &probes.send(self, ReservedQuery::AssessAnyPart).await)
+        let assess = |claim| ReservedQuery::Assess(claim, BTreeMap::new());
+        balances(&catalogue, &probes.send(self, assess).await)
     }
 
     async fn await_claims(&self, volume: &Volume, claims: &Claims) -> Result<(), String> {
@@ -185,10 +187,13 @@ impl Cluster {
         let catalogue = self.catalogue();
         let nodes = plan::nodes_to_measure(&catalogue, volume, short);
         let spaces = self.disk_space(&Scope::everything(nodes)).await;
-        let held = spaces.into_iter().flat_map(|it| it.replicas).collect();
-        let is_old = self.meta.feature_level() < FeatureLevel::V9;
-        let query = if is_old { ReservedQuery::Claim } else { ReservedQuery::Assess };
-        plan::trash_covers(&catalogue, &held, volume, (short, &claims.send(self, query).await))
+        let purgeable = plan::purgeable(&catalogue, spaces, volume, short);
+        let assess = |claim| ReservedQuery::Assess(claim, purgeable.clone());
+        let assessed = match self.meta.feature_level() >= FeatureLevel::V9 {
+            true => Some(claims.send(self, assess).await),
+            false => None,
+        };
+        plan::trash_covers(short, &purgeable, assessed)
     }
 
     fn describe_shortage(&self, volume: &Volume, shortage: &Shortage) -> String {

@@ -29,11 +29,9 @@ pub enum ReservedQuery {
     Release(SpaceClaim),
     /// Lists the reserved bytes that each disk lacks.
     Shortfalls,
-    /// Like a claim, but it changes nothing, and also counts what growth may cost. A claim is therefore
-    /// sure to hold once the missing bytes are free. It needs feature level 9.
-    Assess(SpaceClaim),
-    /// Like `Assess`, but the answer holds whichever of the parts get the space.
-    AssessAnyPart(SpaceClaim),
+    /// Says whether a claim would surely hold after each part has freed these bytes, whatever its growth
+    /// costs. It changes nothing, and needs feature level 9.
+    Assess(SpaceClaim, BTreeMap<DiskId, u64>),
 }
 
 /// The space that one volume needs on one drive.

@@ -29,7 +29,7 @@ const BUSY_POLL: Duration = Duration::from_millis(20);
 
 /// The bytes that allocation leaves free on a file system. Without them, a full disk could keep the
 /// node from replacing its small files, and therefore from restarting.
-const KEEP_FREE_BYTES: u64 = 4 << 20;
+pub const KEEP_FREE_BYTES: u64 = 4 << 20;
 /// The reserve on a copy-on-write file system: a divisor of its size, and bounds in bytes.
 const KEEP_FREE_COW: (u64, RangeInclusive<u64>) = (16, 64 << 20..=4 << 30);
 

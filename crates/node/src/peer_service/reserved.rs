@@ -5,8 +5,13 @@ use holdfast_cluster::{
     peer::{ClaimState, ReservedQuery, SpaceClaim, SpaceResponse},
 };
 use holdfast_engine::runtime::ShardGone;
+use holdfast_io::disk::KEEP_FREE_BYTES;
 use holdfast_local::space::file_system_free_bytes;
 use holdfast_replica::ClaimBalance;
+use holdfast_types::DiskId;
+use std::collections::BTreeMap;
+
+type Balances = BTreeMap<DiskId, ClaimBalance>;
 
 pub(super) async fn answer(
     cluster: &Cluster,
@@ -15,8 +20,14 @@ pub(super) async fn answer(
     let shard = &cluster.shard;
     Ok(match query {
         ReservedQuery::Claim(claim) => SpaceResponse::Claim(make(cluster, &claim).await?),
-        ReservedQuery::Assess(claim) => assess(cluster, claim, growth_costs).await?,
-        ReservedQuery::AssessAnyPart(claim) => assess(cluster, claim, costs_of_any_part).await?,
+        ReservedQuery::Assess(claim, freed) => {
+            let parts = balances(cluster, &claim, freed).await?;
+            SpaceResponse::Claim(state_of(
+                &claim,
+                &parts,
+                (returnable(&parts), growth_costs(&parts)),
+            ))
+        }
         ReservedQuery::Release(SpaceClaim { purpose, parts, .. }) => {
             for (part, sizes) in parts {
                 shard.change_disk(part, move |it| it.release_claim(purpose, &sizes)).await?;
@@ -31,7 +42,7 @@ pub(super) async fn answer(
 
 async fn make(cluster: &Cluster, claim: &SpaceClaim) -> Result<ClaimState, ShardGone> {
     // A claim that cannot fit must not take the free space from other volumes, even for a moment.
-    let (state, purpose) = (state_of(&balances(cluster, claim).await?, 0), claim.purpose);
+    let (state, purpose) = (assess(cluster, claim).await?, claim.purpose);
     let fits = matches!(state, ClaimState::Held | ClaimState::Growing);
     for (part, sizes) in claim.parts.clone() {
         let changed = cluster.shard.change_disk(part, move |it| match fits {
@@ -41,62 +52,62 @@ async fn make(cluster: &Cluster, claim: &SpaceClaim) -> Result<ClaimState, Shard
         changed.await?;
     }
     // Only the second assessment counts the claims that were made concurrently.
-    Ok(if fits { state_of(&balances(cluster, claim).await?, 0) } else { state })
+    if fits { assess(cluster, claim).await } else { Ok(state) }
 }
 
-async fn assess(
+async fn assess(cluster: &Cluster, claim: &SpaceClaim) -> Result<ClaimState, ShardGone> {
+    let parts = balances(cluster, claim, BTreeMap::new()).await?;
+    // The other parts return space only while a claim drains the drive. After that, only facts count.
+    let is_made = parts.values().any(|it| it.is_made);
+    Ok(state_of(claim, &parts, (if is_made { 0 } else { returnable(&parts) }, 0)))
+}
+
+/// The balance of each available part of the drive, after it has `freed` some bytes.
+async fn balances(
     cluster: &Cluster,
-    mut claim: SpaceClaim,
-    costs: fn(&[ClaimBalance]) -> u64,
-) -> Result<SpaceResponse, ShardGone> {
-    for part in claim.drive.parts() {
-        claim.parts.entry(part).or_default();
-    }
-    let parts = balances(cluster, &claim).await?;
-    Ok(SpaceResponse::Claim(state_of(&parts, costs(&parts))))
-}
-
-/// The balance of each part of the claim. The list is empty if one of them is unavailable.
-async fn balances(cluster: &Cluster, claim: &SpaceClaim) -> Result<Vec<ClaimBalance>, ShardGone> {
-    let Some(path) = cluster.catalogue().drive(claim.drive).map(|it| it.path.clone()) else {
-        return Ok(Vec::new());
+    claim: &SpaceClaim,
+    freed: BTreeMap<DiskId, u64>,
+) -> Result<Balances, ShardGone> {
+    let SpaceClaim { drive, purpose, parts } = claim.clone();
+    let Some(path) = cluster.catalogue().drive(drive).map(|it| it.path.clone()) else {
+        return Ok(Balances::new());
     };
     let Some(free_bytes) = file_system_free_bytes(path.into()).await else {
-        return Ok(Vec::new());
+        return Ok(Balances::new());
     };
-    let SpaceClaim { purpose, parts, .. } = claim.clone();
     let read = cluster.shard.read_disks(move |it| {
-        Some(it.claim_balance(purpose, parts.get(&it.disk_id())?, free_bytes))
+        let (part, free_bytes) = (it.disk_id(), free_bytes.saturating_sub(KEEP_FREE_BYTES));
+        let sizes = parts.get(&part).map_or(&[][..], Vec::as_slice);
+        let freed_bytes = freed.get(&part).copied().unwrap_or(0);
+        (part.drive() == drive).then(|| it.claim_balance(purpose, sizes, free_bytes, freed_bytes))
     });
-    let balances: Vec<_> = read.await?.into_iter().filter_map(|it| it.1).collect();
-    Ok(if balances.len() < claim.parts.len() { Vec::new() } else { balances })
+    Ok(read.await?.into_iter().filter_map(|(part, balance)| Some((part, balance?))).collect())
 }
 
-fn state_of(parts: &[ClaimBalance], costs_bytes: u64) -> ClaimState {
-    let lacking = parts.iter().map(|it| it.lacking_bytes).sum::<u64>() + costs_bytes;
+/// The state of `claim` if the drive `gains` and `loses` these bytes while it grows.
+fn state_of(claim: &SpaceClaim, all: &Balances, (gains, loses): (u64, u64)) -> ClaimState {
+    let parts = Vec::from_iter(claim.parts.keys().filter_map(|it| all.get(it)));
+    let lacking: u64 = parts.iter().map(|it| it.lacking_bytes).sum();
     let growing = parts.iter().filter(|it| it.lacking_bytes > 0);
-    let growth = growing.map(|it| it.growth_bytes).min().unwrap_or(0);
-    let needed_bytes = parts.iter().map(|it| it.needed_bytes).sum();
-    if parts.is_empty() {
+    let supply = growing.map(|it| it.growth_bytes).min().unwrap_or(0) + gains;
+    if parts.len() < claim.parts.len() {
         ClaimState::Unknown
     } else if parts.iter().all(|it| it.is_withheld) {
         ClaimState::Held
-    } else if lacking > growth {
-        ClaimState::Short { needed_bytes, missing_bytes: lacking - growth }
+    } else if lacking > 0 && lacking + loses > supply {
+        let needed_bytes = parts.iter().map(|it| it.needed_bytes).sum();
+        ClaimState::Short { needed_bytes, missing_bytes: lacking + loses - supply }
     } else {
         ClaimState::Growing
     }
 }
 
-/// The most that a drive loses while it grows. The part that grows last has no need to stay ahead.
-fn growth_costs(parts: &[ClaimBalance]) -> u64 {
-    let last = parts.iter().map(|it| it.ahead_bytes).max().unwrap_or(0);
-    parts.iter().map(|it| it.overhead_bytes + it.ahead_bytes).sum::<u64>() - last
+fn returnable(parts: &Balances) -> u64 {
+    parts.values().map(|it| it.returnable_bytes).sum()
 }
 
-/// The same if the claim may fall on a single part, which cannot use the spare space of the others.
-fn costs_of_any_part(parts: &[ClaimBalance]) -> u64 {
-    let kept = parts.iter().map(|it| it.spare_bytes.max(it.ahead_bytes));
-    let overhead: u64 = parts.iter().map(|it| it.overhead_bytes).sum();
-    overhead + kept.clone().sum::<u64>() - kept.min().unwrap_or(0)
+/// The most that a drive loses while it grows. The part that grows last has no need to stay ahead.
+fn growth_costs(parts: &Balances) -> u64 {
+    let last = parts.values().map(|it| it.ahead_bytes).max().unwrap_or(0);
+    parts.values().map(|it| it.overhead_bytes + it.ahead_bytes).sum::<u64>() - last
 }

@@ -8,6 +8,7 @@ use holdfast_meta::{
     placement::{Fit, Need},
 };
 use holdfast_types::{ReplicaId, VolumeId};
+use std::collections::BTreeSet;
 use tokio::sync::watch;
 
 impl Growth {
@@ -57,6 +58,11 @@ pub(super) fn fit(facts: &RoomFacts, after: &Volume) -> Option<Fit> {
     let (size_bytes, reserve) = (after.size_bytes, after.settings.reserve);
     let need = Need::Growth { volume: &volume, size_bytes, reserve };
     facts.room().fit(need).ok().filter(|_| has_majority)
+}
+
+pub(super) fn has_same_disks(one: &Volume, other: &Volume) -> bool {
+    let disks = |volume: &Volume| BTreeSet::from_iter(volume.copies().map(|it| it.disk));
+    disks(one) == disks(other)
 }
 
 pub(super) fn is_moving(volume: &Volume) -> bool {

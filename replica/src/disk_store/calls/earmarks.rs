@@ -24,8 +24,10 @@ pub struct ClaimBalance {
     pub overhead_bytes: u64,
     /// How much more of a divided drive's space this part may take and keep from the other parts.
     pub ahead_bytes: u64,
-    /// The free space that the reservations leave without the claim. It serves only this part.
-    pub spare_bytes: u64,
+    /// What this part would return to its drive if another part exhausted that.
+    pub returnable_bytes: u64,
+    /// Whether the claim has been made.
+    pub is_made: bool,
 }
 
 fn slots(bytes: u64) -> u64 {
@@ -51,13 +53,15 @@ impl DiskStore {
         }
     }
 
-    /// Computes the effect of [`Self::claim_space`], given the free space of the file system.
+    /// Computes the effect of [`Self::claim_space`], given the free space of the file system, and as if
+    /// `freed_bytes` of this disk's data were gone.
     #[must_use]
     pub fn claim_balance(
         &self,
         purpose: ClaimPurpose,
         sizes: &[(StripeId, u64)],
         underlying_bytes: u64,
+        freed_bytes: u64,
     ) -> ClaimBalance {
         let (store, earmarks) = (&self.storage.store, &self.storage.earmarks);
         let (mut with, mut without, mut is_made) = (earmarks.clone(), earmarks.clone(), false);
@@ -67,25 +71,28 @@ impl DiskStore {
         }
         with.count(&self.replicas, store);
         without.count(&self.replicas, store);
-        let available = self.storage.available_or_earmarked();
+        let freed = SlotStore::promised(freed_bytes / SLOT_BYTES as u64);
+        let available = self.storage.available_or_earmarked() + freed;
         let (lacking, left) =
             (with.wanted().saturating_sub(available), available.saturating_sub(with.wanted()));
         let growth = match is_made && !store.can_grow() {
             true => 0,
             false => store.available_growth_slots().min(underlying_bytes / SLOT_BYTES as u64),
         };
+        // Other parts may add to the supply. A claim beyond the capacity only asks what there is.
+        let more = SlotStore::needed_to_promise(lacking);
+        let more = if more <= store.growth_slots() { more } else { growth };
+        let unreturned = SlotStore::promised(SlotStore::UNRETURNED_SLOTS);
+        let returnable = if store.can_reclaim() { left.saturating_sub(unreturned) } else { 0 };
         ClaimBalance {
             needed_bytes: slot_bytes(with.total_owed() - without.total_owed()),
             lacking_bytes: slot_bytes(lacking),
             growth_bytes: slot_bytes(SlotStore::promised(growth)),
             is_withheld: lacking == 0 && earmarks.withheld() >= with.wanted(),
-            overhead_bytes: slot_bytes(
-                store.growth_overhead(SlotStore::needed_to_promise(lacking).min(growth)),
-            ),
-            ahead_bytes: slot_bytes(
-                SlotStore::promised(SlotStore::UNRETURNED_SLOTS).saturating_sub(left),
-            ),
-            spare_bytes: slot_bytes(available.saturating_sub(without.wanted())),
+            overhead_bytes: slot_bytes(store.growth_overhead(more, growth)),
+            ahead_bytes: slot_bytes(unreturned.saturating_sub(left)),
+            returnable_bytes: slot_bytes(returnable),
+            is_made,
         }
     }
 

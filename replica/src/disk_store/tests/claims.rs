@@ -11,7 +11,7 @@ fn withholds(seed: u64, free_bytes: u64, beyond_bytes: u64) -> bool {
     let claim = |bytes| [(VolumeId::from_u128(1).first_stripe(), bytes)];
     let balance = |rig: &mut TestStore, bytes| {
         let free_bytes = holdfast_io::Disk::available(&mut rig.disk).unwrap();
-        rig.disk_store.claim_balance(ClaimPurpose::Size, &claim(bytes), free_bytes)
+        rig.disk_store.claim_balance(ClaimPurpose::Size, &claim(bytes), free_bytes, 0)
     };
     let probe = balance(&mut rig, 1 << 40);
     let sure = (1 << 40) + probe.growth_bytes - probe.lacking_bytes - probe.overhead_bytes;

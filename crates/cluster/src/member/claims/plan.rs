@@ -2,10 +2,11 @@
 
 use super::ANSWER_MAX;
 use crate::peer::ClaimState;
+use holdfast_local::space::SpaceReport;
 use holdfast_meta::{
     Catalogue, Volume, placement::reservable_share, repair_controller::trash::held_by_trash,
 };
-use holdfast_types::{DriveId, NodeId, ReplicaId};
+use holdfast_types::{DiskId, DriveId, NodeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
@@ -100,19 +101,36 @@ pub(super) fn nodes_to_measure(
         .collect()
 }
 
-/// Whether purges of the measured replicas would end every shortage, so that no volume is purged in vain.
-/// `assessed` has the drives' answers that include the costs of growth.
-pub(super) fn trash_covers(
+/// The bytes that purges would free on each measured part of the drives that are short.
+pub(super) fn purgeable(
     catalogue: &Catalogue,
-    held_bytes: &BTreeMap<ReplicaId, u64>,
+    spaces: Vec<SpaceReport>,
     volume: &Volume,
-    (short, assessed): (&[Shortage], &BTreeMap<DriveId, ClaimState>),
-) -> bool {
+    short: &[Shortage],
+) -> BTreeMap<DiskId, u64> {
     let is_short = |drive| short.iter().any(|it| it.drive == drive);
-    let trash = held_by_trash(catalogue, held_bytes, is_short, &volume.backups.spared);
+    let of_part = |SpaceReport { disk, replicas, .. }| {
+        let held = replicas.into_iter().collect();
+        (disk, held_by_trash(catalogue, &held, is_short, &volume.backups.spared).values().sum())
+    };
+    spaces.into_iter().map(of_part).collect()
+}
+
+/// Whether purges would end every shortage, so that no volume is purged in vain. `assessed` has the drives'
+/// own forecasts. Below feature level 9 there are none, and the purged bytes must make up for the missing ones.
+pub(super) fn trash_covers(
+    short: &[Shortage],
+    purgeable: &BTreeMap<DiskId, u64>,
+    assessed: Option<BTreeMap<DriveId, ClaimState>>,
+) -> bool {
     short.iter().all(|it| {
-        let gained = reservable_share(*trash.get(&it.drive).unwrap_or(&0));
-        matches!(assessed[&it.drive], ClaimState::Short { missing_bytes, .. } if gained >= missing_bytes)
+        let bytes = it.drive.parts().filter_map(|part| purgeable.get(&part)).sum();
+        match &assessed {
+            Some(states) => {
+                bytes > 0 && matches!(states[&it.drive], ClaimState::Growing | ClaimState::Held)
+            }
+            None => reservable_share(bytes) >= it.missing_bytes,
+        }
     })
 }
 
