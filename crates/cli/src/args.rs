@@ -52,7 +52,7 @@ pub(crate) use kubernetes::{
 };
 pub(crate) use node::{DiskArgs, LevelArg, NodeArgs, NodeRoleArg, NodeSettings};
 pub(crate) use placement::{
-    DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, RebalanceArgs, RequiredTags, TagList, ZonesArg,
+    DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, RebalanceArgs, RequiredTags, TagList,
 };
 pub(crate) use qos::QosArgs;
 pub(crate) use quick_start::{QuickStartArgs, SingleArgs};

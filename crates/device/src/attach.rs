@@ -27,13 +27,6 @@ const GROW_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval between scans for devices that need a new helper.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A volume's device.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attached {
-    /// The device that exposes the volume.
-    pub device: ListedDevice,
-}
-
 /// Checks that this process has the privileges to create devices.
 ///
 /// # Errors
@@ -47,7 +40,7 @@ pub fn needs_root() -> Result<(), Error> {
 ///
 /// # Errors
 /// The process is not root, the volume is unreachable, or the kernel lacks this kind of device.
-pub fn attach(order: &DeviceSpec) -> Result<Attached, Error> {
+pub fn attach(order: &DeviceSpec) -> Result<ListedDevice, Error> {
     needs_root()?;
     let volume = &order.source.volume;
     let _turn = Lock::turn(volume)?;
@@ -65,7 +58,7 @@ pub fn attach(order: &DeviceSpec) -> Result<Attached, Error> {
                 if known.plain.is_some() && order.size_bytes > of.size_bytes {
                     luks::grow(&known.record)?;
                 }
-                return Ok(Attached { device: known });
+                return Ok(known);
             }
         }
         let is_recoverable = known.record.kind.outlives_helper() && !known.helper_lives && !is_over;
@@ -80,7 +73,7 @@ pub fn attach(order: &DeviceSpec) -> Result<Attached, Error> {
     let device = device.ok_or_else(|| {
         Error::Helper("the device disappeared immediately after it was created".to_owned())
     })?;
-    Ok(Attached { device })
+    Ok(device)
 }
 
 /// Loops forever, and starts a new helper for each device that has outlived its helper.

@@ -44,7 +44,7 @@ mod sysfs;
 mod trim;
 mod ublk;
 
-pub use attach::{Attached, attach, needs_root, recover_orphans};
+pub use attach::{attach, needs_root, recover_orphans};
 pub use bind::{bind, bound, unbind};
 pub use detach::detach;
 pub use error::Error;

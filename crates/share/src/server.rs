@@ -201,7 +201,7 @@ impl Running {
         };
         let runtime = Handle::current();
         let mounted = spawn_blocking(move || {
-            let device = holdfast_device::attach(&spec)?.device;
+            let device = holdfast_device::attach(&spec)?;
             runtime.block_on(holdfast_device::mount(&device, &mount)).map(|_| device)
         });
         let device = mounted.await.map_err(cannot("mount the volume"))??;
@@ -233,8 +233,7 @@ impl Running {
             }
             let (spec, root) =
                 (DeviceSpec { size_bytes, ..device.record.order.clone() }, root.to_owned());
-            let grow =
-                move || holdfast_device::grow(&holdfast_device::attach(&spec)?.device, &root);
+            let grow = move || holdfast_device::grow(&holdfast_device::attach(&spec)?, &root);
             if let Ok(Err(error)) = spawn_blocking(grow).await {
                 tracing::warn!(%error, "the shared file system cannot grow until its server restarts");
                 failed_bytes = size_bytes;

@@ -3,14 +3,16 @@
 use serde::{Deserialize, Serialize};
 
 /// How strictly a volume's replicas are spread over zones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ZoneRule {
     /// Replicas are placed in different zones where possible.
     #[default]
+    #[value(help = "spread replicas across zones where possible")]
     Soft,
     /// No two replicas share a zone. Nodes without a zone count as one zone.
+    #[value(help = "never place two replicas in one zone")]
     Hard,
 }
 

@@ -45,22 +45,30 @@ pub struct Secured {
 }
 
 /// The permissions of a token.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
     /// Lets nodes join the cluster. The API does not accept it.
     #[default]
+    #[value(help = "lets nodes join the cluster")]
     Join,
     /// Has full access.
+    #[value(help = "full access")]
     Admin,
     /// Manages volumes and their placement.
+    #[value(
+        help = "manages volumes and placement, but not keys, tokens, or the removal of nodes and disks"
+    )]
     Operator,
     /// Has read-only access.
+    #[value(help = "read-only access")]
     Viewer,
     /// Views, attaches and detaches one volume.
+    #[value(help = "shows, attaches and detaches one volume")]
     User,
     /// Lets one machine join as a restricted node. The API does not accept it.
+    #[value(help = "lets one machine join as a restricted node")]
     Restricted,
 }
 

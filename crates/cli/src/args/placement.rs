@@ -93,24 +93,6 @@ impl FromStr for DiskTag {
     }
 }
 
-/// Whether a volume's replicas must be in different zones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum ZonesArg {
-    /// spread replicas across zones where possible
-    Soft,
-    /// never place two replicas in one zone
-    Hard,
-}
-
-impl From<ZonesArg> for ZoneRule {
-    fn from(zones: ZonesArg) -> Self {
-        match zones {
-            ZonesArg::Soft => Self::Soft,
-            ZonesArg::Hard => Self::Hard,
-        }
-    }
-}
-
 /// The tags that a volume requires. `none` gives an empty list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RequiredTags(pub(crate) Vec<String>);
@@ -185,7 +167,7 @@ pub(crate) struct PlaceVolumeArgs {
     pub(crate) tags: Option<RequiredTags>,
     /// Whether replicas must be in different zones.
     #[arg(long, value_enum)]
-    pub(crate) zones: Option<ZonesArg>,
+    pub(crate) zones: Option<ZoneRule>,
     /// Whether to keep a replica on the node that the volume is attached to, so that reads are
     /// local.
     #[arg(long, value_name = "true|false")]

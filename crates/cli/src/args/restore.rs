@@ -2,12 +2,11 @@
 
 use super::{
     ApiArgs, AtArgs, BackupRef, CallArgs, FromArg, OutputArg, RequiredTags, ToArg, VolumeSize,
-    ZonesArg,
     snapshot::{finite, name},
     typed,
 };
 use clap::{Args, Subcommand};
-use holdfast_api::types::{RestoreVolume, VolumePatch};
+use holdfast_api::types::{RestoreVolume, VolumePatch, ZoneRule};
 use holdfast_meta::VolumeName;
 use std::time::Duration;
 
@@ -84,7 +83,7 @@ pub(crate) struct Overrides {
     tags: Option<RequiredTags>,
     /// Whether replicas must be in different zones.
     #[arg(long, value_enum)]
-    zones: Option<ZonesArg>,
+    zones: Option<ZoneRule>,
     /// Encrypt the volume, or not with --encrypted=false.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     encrypted: Option<bool>,
@@ -101,7 +100,7 @@ impl Overrides {
                 replicas: self.replicas,
                 min_replicas: self.min_replicas,
                 tags: self.tags.as_ref().map(|tags| tags.0.clone()),
-                zones: self.zones.map(Into::into),
+                zones: self.zones,
                 ..VolumePatch::default()
             },
             stripes: self.stripes,

@@ -1,7 +1,7 @@
 //! Access control: a node's security settings, `holdfast token …` and `holdfast client …`.
 
 use super::{ApiArgs, CallArgs, typed, values::DurationArg};
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use holdfast_api::types::Role;
 use holdfast_meta::VolumeName;
 use std::path::PathBuf;
@@ -27,36 +27,6 @@ pub(crate) struct SecurityArgs {
     pub(crate) nbd_plain: bool,
 }
 
-/// See [`Role`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum RoleArg {
-    /// lets nodes join the cluster.
-    Join,
-    /// full access.
-    Admin,
-    /// manages volumes and placement, but not keys, tokens, or the removal of nodes and disks.
-    Operator,
-    /// read-only access.
-    Viewer,
-    /// shows, attaches and detaches one volume.
-    User,
-    /// lets one machine join as a restricted node.
-    Restricted,
-}
-
-impl From<RoleArg> for Role {
-    fn from(role: RoleArg) -> Self {
-        match role {
-            RoleArg::Join => Self::Join,
-            RoleArg::Admin => Self::Admin,
-            RoleArg::Operator => Self::Operator,
-            RoleArg::Viewer => Self::Viewer,
-            RoleArg::User => Self::User,
-            RoleArg::Restricted => Self::Restricted,
-        }
-    }
-}
-
 /// `holdfast token …`
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
@@ -65,8 +35,8 @@ pub(crate) enum TokenCommand {
         /// The token's name in the audit log [default: generated]
         name: Option<String>,
         /// What the token permits.
-        #[arg(long, value_enum, default_value_t = RoleArg::Join)]
-        role: RoleArg,
+        #[arg(long, value_enum, default_value_t = Role::Join)]
+        role: Role,
         /// The volume that a token with the role `user` may access.
         #[arg(long, value_name = "NAME")]
         volume: Option<VolumeName>,

@@ -146,7 +146,7 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
     let certificates = args.certificates.as_ref().map(absolute).transpose();
     order.source.certificates =
         certificates.map_err(|error| AttachFailure::Fatal(error.to_string().into()))?;
-    let attached = attach(&order)?;
+    let device = attach(&order)?;
     if !read_only && !status.volumes.iter().any(|before| before.attachment == volume.attachment) {
         back_off_if_contended(&client, name).await?;
     }
@@ -154,9 +154,9 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
         let dir = absolute(dir).map_err(|error| AttachFailure::Fatal(error.to_string().into()))?;
         let options = args.mount_options.clone();
         let mount = Mount { dir, fs: args.fs, make_options: Vec::new(), options, read_only };
-        holdfast_device::mount(&attached.device, &mount).await?;
+        holdfast_device::mount(&device, &mount).await?;
     }
-    Ok(find(name).unwrap_or(attached.device))
+    Ok(find(name).unwrap_or(device))
 }
 
 /// Returns a volume that an operator has attached to a restricted node.

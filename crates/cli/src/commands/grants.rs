@@ -21,7 +21,7 @@ fn lasts_s(expires: Option<DurationArg>) -> Option<u64> {
 pub(crate) async fn token(command: TokenCommand) -> Result<(), Failure> {
     match command {
         TokenCommand::Create { name, role, volume, node, expires, call } => {
-            let (role, volume, lasts_s) = (role.into(), volume.map(Into::into), lasts_s(expires));
+            let (role, volume, lasts_s) = (role, volume.map(Into::into), lasts_s(expires));
             let create = CreateToken { name, role, volume, lasts_s, node, hash: None };
             let new = call.client().await?.create_token(&create).await?;
             show(&new, call.output, |new| format!("{}\n", new.token.0))?;

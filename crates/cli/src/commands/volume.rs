@@ -136,7 +136,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             let tags = args.tags.as_ref().map(|tags| tags.0.clone());
             let set = SetPlacement {
                 tags,
-                zones: args.zones.map(Into::into),
+                zones: args.zones,
                 local: args.local,
                 spread_group: args.spread_group.clone(),
                 reserve: args.reserve,

@@ -9,15 +9,12 @@ use holdfast_io::{
     buf::ALIGN,
     loop_device,
     mountinfo::{self, MountEntry},
-    signature::{self, HeadAndTail},
 };
 use holdfast_local::mounts::file_system_of;
 use holdfast_replica::disk_ids_at;
 use rustix::fs::{Access, access};
 use std::{
-    fs::{self, File},
-    io::{self, Seek as _},
-    os::unix::fs::FileExt as _,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -128,13 +125,7 @@ fn usable(path: &Path, device: Option<&BlockDevice>, may_overwrite: bool) -> io:
             "keep it until the replicas on its other parts have moved",
         ));
     }
-    let mut file = File::open(path)?;
-    let size = file.seek(io::SeekFrom::End(0))?;
-    let ends = HeadAndTail::read(size, |at, bytes| {
-        let mut data = vec![0; bytes.min(size.saturating_sub(at) as usize)];
-        file.read_exact_at(&mut data, at).map(|()| data)
-    })?;
-    Ok(match signature::find(&ends).first() {
+    Ok(match holdfast_local::disks::signatures(path)?.first() {
         None => Verdict::ok("the device has no known signature; a node formats it if it is empty"),
         Some(found) => Verdict::new(
             if may_overwrite { Severity::Warning } else { Severity::Failure },

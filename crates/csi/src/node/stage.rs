@@ -150,7 +150,7 @@ impl NodeService {
                 )));
             }
             let order = DeviceSpec { size_bytes, ..staged.record.order };
-            let grown = attach(&order).map_err(of_device)?.device;
+            let grown = attach(&order).map_err(of_device)?;
             // This uses the staging mount, because the others may be read-only.
             if let Some(dir) = grown.mounted.last() {
                 grow(&grown, dir).map_err(|error| {
@@ -174,7 +174,7 @@ impl NodeService {
 /// Attaches, unlocks and mounts the device, and skips each step that is already done.
 async fn bring_up(order: &DeviceSpec, asked: StageRequest, read_only: bool) -> Result<(), Error> {
     let StageRequest { dir, usage, make_options, passphrase, .. } = asked;
-    let mut device = attach(order)?.device;
+    let mut device = attach(order)?;
     if let Some(passphrase) = passphrase {
         device = unlock(device, passphrase.as_bytes(), read_only).await?;
     }

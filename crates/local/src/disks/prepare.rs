@@ -16,7 +16,7 @@ use crate::{
 use holdfast_io::{
     DirLock, LOG_DISK_PREFIX, crashsafe,
     dirlock::LOCK_FILE,
-    signature::{self, HeadAndTail},
+    signature::{self, DetectedSignature, HeadAndTail},
 };
 use holdfast_replica::{Drive, PART_PREFIX, disk_ids_at, drive_of_further_parts};
 use holdfast_types::DriveId;
@@ -77,21 +77,22 @@ pub fn drive_without_first_part(path: &Path) -> Option<DriveId> {
         return None;
     }
     drive_of_further_parts(path)
-        .filter(|_| path.is_dir() || has_signature(path).is_ok_and(|found| !found))
+        .filter(|_| path.is_dir() || signatures(path).is_ok_and(|found| found.is_empty()))
 }
 
 fn is_formatted(path: &Path) -> bool {
     disk_ids_at(path).is_ok_and(|ids| !ids.is_empty())
 }
 
-fn has_signature(device: &Path) -> io::Result<bool> {
+/// The signatures of other software on a device. This call blocks.
+pub fn signatures(device: &Path) -> io::Result<Vec<DetectedSignature>> {
     let mut file = File::open(device)?;
     let size = file.seek(io::SeekFrom::End(0))?;
     let ends = HeadAndTail::read(size, |at, bytes| {
         let mut data = vec![0; bytes.min(size.saturating_sub(at) as usize)];
         file.read_exact_at(&mut data, at).map(|()| data)
     })?;
-    Ok(!signature::find(&ends).is_empty())
+    Ok(signature::find(&ends))
 }
 
 /// Prepares the disks of the settings and those that were added later. This call blocks.

@@ -3,7 +3,7 @@
 use crate::{
     args::{
         ApiArgs, CallArgs, DataSource, ExpectArgs, MarkArgs, PlaceVolumeArgs, ProtectArgs, QosArgs,
-        RebalanceArgs, RequiredTags, RestoreArgs, SettingsArgs, VolumeSize, ZonesArg, typed,
+        RebalanceArgs, RequiredTags, RestoreArgs, SettingsArgs, VolumeSize, typed,
         values::{block_size, volume_or_view},
     },
     commands::{
@@ -292,8 +292,8 @@ pub(crate) struct VolumeOptions {
     #[arg(long, value_name = "TAG,…")]
     pub(crate) tags: Option<RequiredTags>,
     /// Whether replicas must be in different zones.
-    #[arg(long, value_enum, default_value_t = ZonesArg::Soft)]
-    pub(crate) zones: ZonesArg,
+    #[arg(long, value_enum, default_value_t = ZoneRule::Soft)]
+    pub(crate) zones: ZoneRule,
     /// Encrypt the volume on disk and between nodes. Nodes that serve it need --wrapping-key.
     #[arg(long)]
     pub(crate) encrypted: bool,
@@ -313,7 +313,7 @@ impl VolumeOptions {
                 replicas: self.replicas,
                 min_replicas: self.min_replicas,
                 tags: self.tags.as_ref().map(|tags| tags.0.clone()).filter(|it| !it.is_empty()),
-                zones: (self.zones == ZonesArg::Hard).then_some(ZoneRule::Hard),
+                zones: (self.zones == ZoneRule::Hard).then_some(ZoneRule::Hard),
                 ..self.settings.patch()
             },
             ..CreateVolume::default()
