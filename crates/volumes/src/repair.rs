@@ -202,7 +202,7 @@ impl RepairController {
     async fn observe_keys(&mut self, UncheckedKeys(pairs): UncheckedKeys, facts: &mut Facts<'_>) {
         let ask = |(volume, node)| {
             let cluster = self.cluster.clone();
-            async move { volume_keys::can_maintain(&cluster, node, volume).await }
+            async move { volume_keys::can_run(&cluster, node, volume, true).await }
         };
         facts.observed.keyless.extend(self.key_holders.lacking(&pairs, Instant::now(), ask).await);
         facts.checked_keys.extend(pairs);

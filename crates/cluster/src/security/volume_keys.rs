@@ -6,12 +6,12 @@ use crate::{
     member::{Cluster, name_of},
     peer::PeerQuery,
 };
+use futures_util::future::join_all;
 use holdfast_engine::{Encryption, VolumeKey};
 use holdfast_keys::KeyError;
-use holdfast_meta::{Catalogue, Command, SecurityChange, TargetKey, Volume};
+use holdfast_meta::{Catalogue, Command, SecurityChange, TargetKey, TargetName, Volume};
 use holdfast_types::{NodeId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
-use tokio::task::JoinSet;
 use zeroize::Zeroizing;
 
 /// The timeout for asking a node about a key. It exceeds that node's timeout for the key server.
@@ -108,40 +108,32 @@ pub async fn can_serve(
     volume: VolumeId,
 ) -> Result<(), KeyUnavailable> {
     let attached = cluster.volume(volume).and_then(|it| it.attached);
-    if attached.is_some_and(|at| at.node != node) {
-        can_restore(cluster, node, volume).await?;
-    }
+    can_run(cluster, node, volume, attached.is_some_and(|at| at.node != node)).await
+}
+
+/// Checks the volume's key. An engine that `continues` a transfer also needs the key of its target.
+pub async fn can_run(
+    cluster: &Cluster,
+    node: NodeId,
+    volume: VolumeId,
+    continues: bool,
+) -> Result<(), KeyUnavailable> {
     let catalogue = cluster.catalogue();
+    for name in
+        catalogue.volume(volume).filter(|_| continues).into_iter().flat_map(transfer_targets)
+    {
+        if let Ok(TargetKey::Wrapped(wrapped)) = catalogue.backup_target(name).map(|it| &it.key) {
+            can_unwrap(cluster, node, KEY_OWNER, wrapped).await?;
+        }
+    }
     let Some(wrapped) = catalogue.wrapped_key(volume) else { return Ok(()) };
     can_unwrap(cluster, node, volume, wrapped).await
 }
 
-/// Like [`can_serve`], for an engine that may have to continue a restore without a client.
-pub async fn can_maintain(
-    cluster: &Cluster,
-    node: NodeId,
-    volume: VolumeId,
-) -> Result<(), KeyUnavailable> {
-    if cluster.volume(volume).is_some_and(|it| it.attached.is_none()) {
-        can_restore(cluster, node, volume).await?;
-    }
-    can_serve(cluster, node, volume).await
-}
-
-async fn can_restore(
-    cluster: &Cluster,
-    node: NodeId,
-    volume: VolumeId,
-) -> Result<(), KeyUnavailable> {
-    let catalogue = cluster.catalogue();
-    let Some(wrapped) = target_key(&catalogue, volume) else { return Ok(()) };
-    can_unwrap(cluster, node, KEY_OWNER, wrapped).await
-}
-
-/// The wrapped key of the backup target from which the volume is being restored.
-pub fn target_key(catalogue: &Catalogue, volume: VolumeId) -> Option<&str> {
-    let target = catalogue.backup_target(&catalogue.volume(volume)?.inflow()?.target).ok()?;
-    if let TargetKey::Wrapped(wrapped) = &target.key { Some(wrapped) } else { None }
+fn transfer_targets(volume: &Volume) -> BTreeSet<&TargetName> {
+    let backups = volume.jobs.backups.iter().map(|it| &it.target);
+    let drill = volume.jobs.drill.as_ref().map(|it| &it.target);
+    backups.chain(drill).chain(volume.inflow().map(|it| &it.target)).collect()
 }
 
 /// Whether [`can_serve`] may have a key to check.
@@ -155,18 +147,14 @@ pub async fn nodes_without_key(
     cluster: &Cluster,
     candidates: impl IntoIterator<Item = (VolumeId, NodeId)>,
 ) -> BTreeSet<(VolumeId, NodeId)> {
-    let (catalogue, mut asked) = (cluster.catalogue(), JoinSet::new());
-    for (volume, node) in candidates {
-        if needs_key(&catalogue, volume) {
-            let cluster = cluster.clone();
-            asked.spawn(async move {
-                let cause = can_serve(&cluster, node, volume).await.err()?;
-                tracing::warn!(%volume, "the volume's engine cannot move to a node: {cause}");
-                Some((volume, node))
-            });
-        }
-    }
-    asked.join_all().await.into_iter().flatten().collect()
+    let catalogue = cluster.catalogue();
+    let ask = |(volume, node)| async move {
+        let cause = can_serve(cluster, node, volume).await.err()?;
+        tracing::warn!(%volume, "the volume's engine cannot move to a node: {cause}");
+        Some((volume, node))
+    };
+    let asked = candidates.into_iter().filter(|it| needs_key(&catalogue, it.0)).map(ask);
+    join_all(Vec::from_iter(asked)).await.into_iter().flatten().collect()
 }
 
 /// Wraps the key of a volume or of the targets anew, with this node's first wrapping key. Fails if one

@@ -64,7 +64,7 @@ impl StripePlanner<'_> {
             && set.members.iter().all(stays)
     }
 
-    fn is_fit(&self, node: NodeId) -> bool {
+    pub(super) fn is_fit(&self, node: NodeId) -> bool {
         !self.observed.unfit_nodes.contains(&node)
     }
 

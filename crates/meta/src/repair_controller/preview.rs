@@ -181,7 +181,9 @@ impl StripePlanner<'_> {
         }
         pass.booked(stripe.id).map(Some).ok_or_else(|| {
             let obstacle = pass.obstacle(self.catalogue, stripe);
-            let has_unfit = !self.observed.unfit_nodes.is_empty();
+            let is_unfit = |id| self.catalogue.drive(id).is_some_and(|it| !self.is_fit(it.node));
+            let has_unfit =
+                obstacle.drives.iter().any(|it| it.1 == Refusal::Unavailable && is_unfit(it.0));
             match obstacle.nearest() {
                 Some(Refusal::Unavailable) if has_unfit => DrainObstacle::Unfit,
                 Some(Refusal::Unavailable | Refusal::Space) => DrainObstacle::NoSpace,

@@ -3,7 +3,7 @@
 use super::events;
 use holdfast_cluster::{NodeStates, security::volume_keys};
 use holdfast_meta::{
-    Catalogue, Command, Fullness, RebalanceRequest, StripeRef,
+    Catalogue, Command, Fullness, RebalanceRequest, StripeRef, Volume,
     repair_controller::{
         ObservedState, RepairPolicy, is_settled, plan, plan_maintenance,
         trash::{self, Demand, Estimate},
@@ -101,7 +101,8 @@ pub(super) fn for_all(
 ) -> Result<Plan, UncheckedKeys> {
     let Facts { catalogue, rules, stripes, observed, .. } = facts;
     let commands = plan(catalogue, observed, *rules, new_id);
-    let unchecked = unchecked_keys(facts, &commands);
+    let mut unchecked = unchecked_keys(facts, &commands);
+    unchecked.extend(catalogue.volumes().filter_map(|it| stalled_inflow(facts, it)));
     if !unchecked.is_empty() {
         return Err(UncheckedKeys(unchecked));
     }
@@ -109,24 +110,27 @@ pub(super) fn for_all(
     Ok(Plan { steps: steps(facts, commands), demands })
 }
 
-/// The engines that need a key for which their node has not been asked. A restore starts on any node
-/// with a replica, so the node of one that fails is asked too.
+/// The new engines that need a key for which their node has not been asked.
 fn unchecked_keys(facts: &Facts<'_>, commands: &[Command]) -> Vec<(VolumeId, NodeId)> {
-    let restoring = |volume, node: Option<NodeId>| {
-        volume_keys::target_key(facts.catalogue, volume).and(Some(volume).zip(node))
-    };
-    let planned = commands.iter().filter_map(|command| match *command {
+    let needs_key = |command: &Command| match *command {
         Command::MoveEngine { volume, to } | Command::HandOver { volume, to, .. } => {
             volume_keys::needs_key(facts.catalogue, volume).then_some((volume, to))
         }
-        Command::MaintenanceAttach { volume, node, .. } => restoring(volume, node),
+        Command::MaintenanceAttach { volume, node, .. } => Some(volume)
+            .zip(node)
+            .filter(|_| facts.catalogue.volume(volume).is_some_and(Volume::has_transfer)),
         _ => None,
-    });
-    let failing = facts.states.known.iter().flat_map(|(&node, state)| {
-        let failing = state.transfers.iter().filter(|it| it.error.is_some());
-        failing.filter_map(move |it| restoring(it.volume, Some(node)))
-    });
-    planned.chain(failing).filter(|it| !facts.checked_keys.contains(it)).collect()
+    };
+    commands.iter().filter_map(needs_key).filter(|it| !facts.checked_keys.contains(it)).collect()
+}
+
+/// The engine of a restore or a standby, if it does not copy and its node has not been asked for the keys.
+/// It has started on any node with a replica.
+fn stalled_inflow(facts: &Facts<'_>, volume: &Volume) -> Option<(VolumeId, NodeId)> {
+    let engine = (volume.id, volume.inflow().and(volume.maintenance_node)?);
+    let mut transfers = facts.states.known.get(&engine.1)?.transfers.iter();
+    let copies = transfers.any(|it| it.volume == volume.id && it.error.is_none());
+    (!copies && !facts.checked_keys.contains(&engine)).then_some(engine)
 }
 
 fn steps(facts: &Facts<'_>, commands: Vec<Command>) -> Vec<Step> {

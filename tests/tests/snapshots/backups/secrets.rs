@@ -90,16 +90,19 @@ fn a_restore_runs_on_the_node_that_can_unwrap_the_targets_key() {
     let (rig, _store) = cluster_with_store(Setup { secure: true, ..nodes(3) }, BYTES);
     let model = rig.fill();
     rig.run("backup create demo --name one");
-    for node in [1, 2] {
+    let lose_key = |node: usize| {
         fs::write(rig.wrapping_keys(node), wrapping_key()).unwrap();
         rig.kill(node).unwrap();
         rig.start(node).unwrap();
         rig.until("node list", |it| it[node]["online"] == true);
-    }
-    // Each restore starts on any node with a replica.
-    for number in 0..5 {
-        rig.run(&format!("volume restore demo@one --as copy{number} --encrypted=false"));
-    }
-    rig.until("backup status", |it| !it.to_string().contains("copy"));
-    rig.check_attached("copy4", &model);
+    };
+    // The engine of this encrypted standby cannot even start after the restart.
+    rig.run("standby create demo --as follower --near node3");
+    rig.until("standby list", |it| it[0]["node"] == "node3");
+    lose_key(2);
+    rig.until("standby list", |it| it[0]["node"].is_string() && it[0]["node"] != "node3");
+
+    rig.run("volume restore demo@one --as copy --encrypted=false --near node3");
+    rig.until("backup status", |it| !it.to_string().contains("\"copy\""));
+    rig.check_attached("copy", &model);
 }
