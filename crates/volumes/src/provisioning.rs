@@ -17,7 +17,7 @@ pub(crate) async fn claim_and_propose(
     command: Command,
 ) -> ApiResult<()> {
     preconditions::rehearse(cluster, volume, expect, &command)?;
-    let claims = cluster.claim_for(volume.id, &command).await;
+    let claims = cluster.claim_for(volume.id, &command, BTreeSet::new()).await;
     let claims = claims.map_err(|it| errors::refused(cluster, it.into()))?;
     let result = preconditions::propose(cluster, volume, expect, command).await;
     if result.is_err() {
@@ -33,7 +33,7 @@ pub(crate) async fn propose_claimed(
     command: Command,
     spared: BTreeSet<VolumeId>,
 ) -> Result<(), ProposeError> {
-    let claims = cluster.claim_sparing(volume, &command, spared).await?;
+    let claims = cluster.claim_for(volume, &command, spared).await?;
     let result = cluster.propose(command).await;
     if result.is_err() {
         claims.release(cluster).await;
@@ -48,9 +48,8 @@ pub(crate) async fn reclaim(
     volume: &Volume,
     undelete: &Command,
 ) -> ApiResult<Option<String>> {
-    let Err(Rejected::NoPlacement(cause)) = cluster.claim_for(volume.id, undelete).await else {
-        return Ok(None);
-    };
+    let claimed = cluster.claim_for(volume.id, undelete, BTreeSet::new()).await;
+    let Err(Rejected::NoPlacement(cause)) = claimed else { return Ok(None) };
     let command = Command::Provisioning(ProvisioningChange::Reserve(volume.id, false));
     errors::propose(cluster, command).await?;
     Ok(Some(format!("its space is no longer reserved, because {cause}")))

@@ -261,3 +261,18 @@ fn a_reservation_that_has_waited_too_long_for_a_move_takes_effect_only_when_repe
     rig.run("volume place db --reserve true");
     assert!(is_reserved());
 }
+
+#[test]
+fn one_of_two_reservations_that_exclude_each_other_gets_the_space_of_the_trash() {
+    let rig = &start(one_disk());
+    rig.run("cluster defaults --trash 1h");
+    assert_eq!(fill(rig, VOLUME, 128, 1), 128);
+    rig.run("volume detach demo");
+    rig.run("volume delete demo");
+    let create = |name| rig.try_run(&format!("volume create {name} --size 160MiB --reserve")).code;
+    let mut codes = std::thread::scope(|threads| {
+        ["one", "two"].map(|name| threads.spawn(move || create(name))).map(|it| it.join().unwrap())
+    });
+    codes.sort_unstable();
+    assert_eq!(codes, [0, 1]);
+}

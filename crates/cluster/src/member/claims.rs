@@ -89,31 +89,19 @@ impl Claims {
 }
 
 impl Cluster {
-    /// Claims the space that volume `id` will have reserved after `command`.
-    pub async fn claim_for(&self, id: VolumeId, command: &Command) -> Result<Claims, Rejected> {
-        self.claim_sparing(id, command, BTreeSet::new()).await
-    }
-
-    /// Like [`Self::claim_for`], with further volumes in the trash that must keep their last copy.
-    pub async fn claim_sparing(
+    /// Claims the space that volume `id` will have reserved after `command`. The `spared` volumes in the
+    /// trash must keep their last copy.
+    pub async fn claim_for(
         &self,
         id: VolumeId,
         command: &Command,
         spared: BTreeSet<VolumeId>,
     ) -> Result<Claims, Rejected> {
-        let before = self.catalogue();
-        let mut after = (*before).clone();
-        after.apply(command)?;
-        let reserved = |it: &Volume| it.has_reserved_space().then_some(it.size_bytes);
-        let known = before.volume(id).and_then(reserved);
-        match after.volume(id) {
-            Some(volume) if reserved(volume) > known => {
-                let mut volume = volume.clone();
-                volume.backups.spared.extend(spared);
-                self.claim(&volume, ClaimPurpose::Size).await.map_err(Rejected::NoPlacement)
-            }
-            _ => Ok(Claims::default()),
-        }
+        let Some(mut volume) = plan::reserving_more(&self.catalogue(), id, command)? else {
+            return Ok(Claims::default());
+        };
+        volume.backups.spared.extend(spared);
+        self.claim(&volume, ClaimPurpose::Size).await.map_err(Rejected::NoPlacement)
     }
 
     /// Claims space if `volume` is reserved. A majority of each stripe's voters must confirm it, and
@@ -141,13 +129,17 @@ impl Cluster {
         balances(&self.catalogue(), &probes.send(self, ReservedQuery::Claim).await)
     }
 
-    /// What each drive can be sure to reserve, for callers that poll all drives. It leaves their logs alone.
-    pub async fn reservable_now(&self) -> BTreeMap<DriveId, i128> {
+    /// Like [`Self::reservable`], after what the drives' growth may cost. It leaves their logs alone.
+    pub async fn surely_reservable(
+        &self,
+        volumes: &[Volume],
+        is_asked: impl Fn(DriveId) -> bool,
+    ) -> BTreeMap<DriveId, i128> {
         if self.meta.feature_level() < FeatureLevel::V9 {
             return BTreeMap::new();
         }
         let catalogue = self.catalogue();
-        let probes = Claims::probes(&catalogue, &[], |_| true);
+        let probes = Claims::probes(&catalogue, volumes, is_asked);
         let assess = |claim| ReservedQuery::Assess(claim, BTreeMap::new());
         balances(&catalogue, &probes.send(self, assess).await)
     }

@@ -60,7 +60,9 @@ impl RoomFacts {
     }
 
     /// Says how `need` would fit. It waits a little before a refusal that a later measurement may lift.
+    /// A request that needs the trash must also fit if the drives' growth costs the most.
     pub async fn fit<F: Future<Output = Self>>(
+        cluster: &Cluster,
         observe: impl Fn() -> F,
         need: Need<'_>,
     ) -> Result<Fit, Obstacle> {
@@ -71,7 +73,13 @@ impl RoomFacts {
                 Err(_) if facts.at_best().fit(need).is_ok() => measure_max,
                 _ => Duration::ZERO,
             };
-        Self::settled(observe, patience).await.room().fit(need)
+        let mut facts = Self::settled(observe, patience).await;
+        if !facts.room().fit(need)?.gives_way.is_empty() {
+            let is_asked = |drive| facts.reservable.contains_key(&drive);
+            let sure = cluster.surely_reservable(&facts.snapshots, is_asked).await;
+            facts.reservable.extend(sure);
+        }
+        facts.room().fit(need)
     }
 }
 

@@ -41,6 +41,7 @@ pub(super) async fn answer(
 }
 
 async fn make(cluster: &Cluster, claim: &SpaceClaim) -> Result<ClaimState, ShardGone> {
+    let _turn = cluster.claim_turn.lock().await;
     // A claim that cannot fit must not take the free space from other volumes, even for a moment.
     let (state, purpose) = (assess(cluster, claim).await?, claim.purpose);
     let fits = matches!(state, ClaimState::Held | ClaimState::Growing);
@@ -51,7 +52,6 @@ async fn make(cluster: &Cluster, claim: &SpaceClaim) -> Result<ClaimState, Shard
         });
         changed.await?;
     }
-    // Only the second assessment counts the claims that were made concurrently.
     if fits { assess(cluster, claim).await } else { Ok(state) }
 }
 

@@ -124,7 +124,8 @@ async fn attempt(
 
 async fn require_room_for_group(cluster: &Cluster, volumes: &[Volume]) -> Result<(), CreateError> {
     let Some(refusal) = plan::group_refusal(volumes) else { return Ok(()) };
-    let fit = RoomFacts::fit(|| cluster.room_for_snapshots(volumes), Need::Snapshots).await;
+    let fit =
+        RoomFacts::fit(cluster, || cluster.room_for_snapshots(volumes), Need::Snapshots).await;
     fit.map(drop).map_err(|_| refusal)
 }
 

@@ -128,8 +128,8 @@ pub async fn require_for_clone(
     }
     let takes_snapshot = takes_snapshot && source.has_reserved_space();
     let snapshots = Vec::from_iter(takes_snapshot.then(|| source.clone()));
-    let fit =
-        Box::pin(RoomFacts::fit(|| observe(cluster, &snapshots, need.reserves()), need)).await;
+    let facts = || observe(cluster, &snapshots, need.reserves());
+    let fit = Box::pin(RoomFacts::fit(cluster, facts, need)).await;
     judge_clone(cluster, (source, takes_snapshot), fit)
 }
 

@@ -4,9 +4,10 @@ use super::ANSWER_MAX;
 use crate::peer::ClaimState;
 use holdfast_local::space::SpaceReport;
 use holdfast_meta::{
-    Catalogue, Volume, placement::reservable_share, repair_controller::trash::held_by_trash,
+    Catalogue, Command, Rejected, Volume, placement::reservable_share,
+    repair_controller::trash::held_by_trash,
 };
-use holdfast_types::{DiskId, DriveId, NodeId};
+use holdfast_types::{DiskId, DriveId, NodeId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
@@ -81,6 +82,18 @@ impl Wait {
     pub(super) fn gives_up(&self, now: Instant) -> bool {
         !self.awaits_trash || now - self.began >= TRASH_WAIT_MAX
     }
+}
+
+/// Volume `id` after `command`, if it then reserves more than before.
+pub(super) fn reserving_more(
+    before: &Catalogue,
+    id: VolumeId,
+    command: &Command,
+) -> Result<Option<Volume>, Rejected> {
+    let mut after = before.clone();
+    after.apply(command)?;
+    let reserved = |it: &Volume| it.has_reserved_space().then_some(it.size_bytes);
+    Ok(after.volume(id).filter(|it| reserved(it) > before.volume(id).and_then(reserved)).cloned())
 }
 
 /// The nodes whose trash may give way to a claim of `volume`. One that is being undeleted displaces
