@@ -126,11 +126,7 @@ pub async fn release(
         // The engine's node closes the connections. If this query fails, it does so later.
         let _ = cluster.query(at.node, PeerQuery::CatchUp, REPORT_MAX).await;
     }
-    let has_left = || async {
-        let catalogue = cluster.catalogue();
-        let at = catalogue.volume(volume.id).and_then(|now| now.attached).map(|it| it.node);
-        (catalogue.moves_to(volume.id).is_none() || at != Some(node)).then_some(())
-    };
+    let has_left = || async { plan::has_left(&cluster.catalogue(), volume.id, node).then_some(()) };
     let left = Retry::every(POLL_INTERVAL).within(DETACH_MAX).until(has_left).await;
     let (had_none, node) = (!before.users(&volume).contains_key(&node), name_of(cluster, node));
     left.ok_or_else(|| Refusal::EngineStays { volume: name.to_owned(), node: node.clone() })?;

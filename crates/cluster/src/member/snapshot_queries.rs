@@ -216,19 +216,13 @@ impl Cluster {
             async move { (disk, answer.await) }
         };
         let mut asked: JoinSet<_> = stripe.set.members.iter().map(ask).collect();
-        let mut missing = asked.len() / 2 + 1;
-        let (mut full, mut error) = (Vec::new(), QueryError::ShuttingDown.into());
-        while let Some(Ok((disk, answer))) = asked.join_next().await {
-            match answer {
-                Ok(true) => missing -= 1,
-                Ok(false) => full.push(disk),
-                Err(cause) => error = cause,
-            }
-            if missing == 0 {
-                return Ok(None);
-            }
+        let (voters, mut answers) = (asked.len(), Vec::new());
+        while missing(voters, &answers) > 0
+            && let Some(Ok(answer)) = asked.join_next().await
+        {
+            answers.push(answer);
         }
-        if full.len() >= missing { Ok(Some((missing, full))) } else { Err(error) }
+        judge_space(voters, answers)
     }
 
     async fn replica_has_space(
@@ -259,6 +253,31 @@ impl Cluster {
     async fn is_short_of_space(&self, node: NodeId, disk: DiskId) -> bool {
         let spaces = self.disk_space(&Scope::disks([node])).await;
         spaces.iter().any(|it| it.disk == disk && it.free_bytes < AMPLE_BYTES)
+    }
+}
+
+/// Whether the replica on a disk has the space for a snapshot.
+type SpaceAnswer = (DiskId, Result<bool, SnapshotCallError>);
+
+/// How many replicas with space a majority of the `voters` still lacks.
+fn missing(voters: usize, answers: &[SpaceAnswer]) -> usize {
+    (voters / 2 + 1).saturating_sub(answers.iter().filter(|it| matches!(it.1, Ok(true))).count())
+}
+
+/// Space is the cause only if the full disks could complete a majority. Otherwise it is the last error.
+fn judge_space(
+    voters: usize,
+    answers: Vec<SpaceAnswer>,
+) -> Result<Option<(usize, Vec<DiskId>)>, SnapshotCallError> {
+    let full = Vec::from_iter(answers.iter().filter(|it| matches!(it.1, Ok(false))).map(|it| it.0));
+    match missing(voters, &answers) {
+        0 => Ok(None),
+        missing if full.len() >= missing => Ok(Some((missing, full))),
+        _ => Err(answers
+            .into_iter()
+            .rev()
+            .find_map(|it| it.1.err())
+            .unwrap_or(QueryError::ShuttingDown.into())),
     }
 }
 

@@ -2,12 +2,11 @@
 //! revoking the keys of removed nodes.
 
 use super::{Security, SecurityError, enrol, follow};
-use crate::member::{Cluster, name_of};
+use crate::member::{Cluster, name_of, runner::Retry};
 use holdfast_meta::{Command, SecurityChange};
 use holdfast_trust::{KeyStore, RotationStep, TrustStoreChange};
 use holdfast_types::NodeId;
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// The pause between reconnecting to one node and to the next. Streams and leases recover within
 /// this time, so each volume keeps its quorum.
@@ -68,9 +67,10 @@ pub(super) async fn advance_rotation(security: &Security) -> Result<(), Security
             security.gate.key_store().key_of(authority).ok_or(SecurityError::NoAuthorityKey)?;
         }
         RotationStep::Moved => {
+            let mut pace = Retry::every(RECONNECT_PAUSE).pausing_first();
             for peer in trust_store.nodes() {
                 if security.gate.close_old_key_connections(me, peer) {
-                    sleep(RECONNECT_PAUSE).await;
+                    pace.next().await;
                 }
             }
         }

@@ -44,6 +44,25 @@ enum NoQuorum {
     Accept { count: usize, seeds: usize },
 }
 
+impl NoQuorum {
+    /// A proposal needs the promises of a majority of the seeds, or of `all`.
+    fn to_prepare(count: usize, seeds: usize, all: bool, silent: &[String]) -> Option<Self> {
+        let (majority, silent) = (seeds / 2 + 1, silent.join("; "));
+        let wanted = if all { seeds } else { majority };
+        (count < wanted).then_some(Self::Prepare { count, seeds, majority, silent })
+    }
+
+    /// A value is chosen once a majority has accepted it. A node counts once, at however many addresses.
+    fn to_accept(answers: Vec<GroupResponse>, seeds: usize) -> Option<Self> {
+        let acceptor = |answer| match answer {
+            GroupResponse::Accepted { node } => Some(node),
+            _ => None,
+        };
+        let count = BTreeSet::from_iter(answers.into_iter().filter_map(acceptor)).len();
+        (count <= seeds / 2).then_some(Self::Accept { count, seeds })
+    }
+}
+
 /// Appends the first errors of the addresses that were tried to a cause.
 pub(super) fn with_failures(cause: &str, failures: &[String]) -> String {
     failures.iter().take(FAILURES_SHOWN).fold(cause.to_owned(), |text, it| text + "; " + it)
@@ -283,7 +302,6 @@ impl GroupInner {
         all: bool,
     ) -> Result<Result<(), NoQuorum>, MetaError> {
         let me = self.me();
-        let majority = seeds.len() / 2 + 1;
         let ballot = self.bootstrap.lock().await.acceptor.next(me);
         // The proposer persists its own promise before any other node sees the ballot, so that no
         // ballot is ever used for two proposals.
@@ -305,10 +323,8 @@ impl GroupInner {
             return Ok(Ok(()));
         }
         let count = promises.count();
-        let wanted = if all { seeds.len() } else { majority };
-        if count < wanted {
-            let silent = silent.join("; ");
-            return Ok(Err(NoQuorum::Prepare { count, seeds: seeds.len(), majority, silent }));
+        if let Some(lack) = NoQuorum::to_prepare(count, seeds.len(), all, &silent) {
+            return Ok(Err(lack));
         }
         let voters = voters_wanted(self.shared.config.voters, count);
         let founding = promises.proposal(ClusterId::random(), voters);
@@ -318,13 +334,8 @@ impl GroupInner {
             || GroupRequest::Accept { seeds: seeds.to_vec(), ballot, founding: founding.clone() };
         let (mut answers, _) = self.ask_all(seeds, accept).await;
         answers.push(own);
-        let acceptor = |answer| match answer {
-            GroupResponse::Accepted { node } => Some(node),
-            _ => None,
-        };
-        let accepted: BTreeSet<_> = answers.into_iter().filter_map(acceptor).collect();
-        if accepted.len() < majority {
-            return Ok(Err(NoQuorum::Accept { count: accepted.len(), seeds: seeds.len() }));
+        if let Some(lack) = NoQuorum::to_accept(answers, seeds.len()) {
+            return Ok(Err(lack));
         }
         self.adopt(founding.clone(), Incarnation::FIRST).await?;
         self.retry_election(&founding).await;

@@ -55,7 +55,13 @@ fn no_crate_outgrows_its_reader() {
 fn no_controller_sleeps_or_asks_who_leads() {
     const FORBIDDEN: [&str; 6] =
         ["sleep", "interval(", "interval_at", "Interval", ".leader==", ".leader!="];
-    let homes = ["volumes/src", "protect/src", "serving/src/attachments", "node/src/controllers"];
+    let homes = [
+        "volumes/src",
+        "protect/src",
+        "serving/src/attachments",
+        "node/src/controllers",
+        "cluster/src/security/key_",
+    ];
     let (mut files, mut found) = (product_code(), Vec::new());
     files.retain(|(path, code)| {
         code.contains("implControllerfor") && !path.to_str().unwrap().contains("/runner")

@@ -55,14 +55,8 @@ impl Controller for SuspectChecks {
             observations.suspected.lock().clear();
             self.forgotten = Instant::now();
         }
-        // Defer the check during an upload, unless an object is suspected of damage. Otherwise each
-        // of the upload's checkpoints could trigger another check.
-        let is_uploading = |(target, id): &Key| {
-            writer_of(&catalogue, target, *id)
-                .is_some_and(|it| !catalogue.backup_jobs(it.id, target).is_empty())
-        };
         let is_due =
-            |key: &Key, suspects: &mut BTreeSet<_>| !suspects.is_empty() || !is_uploading(key);
+            |key: &Key, suspects: &mut BTreeSet<_>| is_due(&catalogue, key, !suspects.is_empty());
         let wanted: Vec<_> = observations.wanted.lock().extract_if(.., is_due).collect();
         for ((target, id), suspects) in wanted {
             self.backups.check_or_log(&target, id, Check { suspects, ..Check::default() }).await;
@@ -258,6 +252,13 @@ fn summary(timeline: &Timeline) -> Option<String> {
         true => first.to_string(),
         false => format!("{first} (damaged backups: {})", names.join(", ")),
     })
+}
+
+/// A check waits during an upload, unless an object is suspected of damage. Otherwise each of the
+/// upload's checkpoints could trigger another check.
+fn is_due(catalogue: &Catalogue, (target, id): &Key, has_suspects: bool) -> bool {
+    let writer = writer_of(catalogue, target, *id);
+    has_suspects || writer.is_none_or(|it| catalogue.backup_jobs(it.id, target).is_empty())
 }
 
 #[cfg(test)]

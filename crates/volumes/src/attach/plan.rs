@@ -185,6 +185,12 @@ pub(super) fn engine_of(
     volume.and_then(|it| it.attached).map(|it| it.node).ok_or(Refusal::Overtaken)
 }
 
+/// Whether no move of the engine away from the released `node` is pending.
+pub(super) fn has_left(catalogue: &Catalogue, volume: VolumeId, node: NodeId) -> bool {
+    let at = catalogue.volume(volume).and_then(|now| now.attached).map(|it| it.node);
+    catalogue.moves_to(volume).is_none() || at != Some(node)
+}
+
 /// How far a node has got with a new attachment.
 #[derive(Debug, PartialEq)]
 pub(super) enum Progress {

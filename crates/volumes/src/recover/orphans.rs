@@ -13,7 +13,7 @@ use holdfast_cluster::{
 use holdfast_local::clock::now_ms;
 use holdfast_types::{BLOCK_BYTES, NodeId, VolumeId};
 use plan::{OrphansByVolume, Refusal};
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 /// Collects the orphaned replicas of all reachable nodes.
 async fn collect(cluster: &Cluster) -> OrphansByVolume {
@@ -27,14 +27,7 @@ async fn collect(cluster: &Cluster) -> OrphansByVolume {
             }
         }
     }
-    for orphans in found.values_mut() {
-        // Within each stripe, the replica with the most recent label comes first.
-        orphans.sort_by_key(|(node, OrphanReplica { label: report, .. })| {
-            let rank = report.replica_label.as_ref().map(|it| it.rank());
-            (report.stripe, Reverse((rank, report.promised)), *node)
-        });
-    }
-    found
+    plan::ranked(found)
 }
 
 pub async fn list(cluster: &Cluster) -> Vec<StrayVolume> {

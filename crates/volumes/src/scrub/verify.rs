@@ -20,19 +20,23 @@ pub async fn verify(cluster: &Cluster, name: &str) -> ApiResult<VerifyReport> {
     }
     let mut whole = verify_stripe(cluster, volume.lowest_stripe()).await?;
     for stripe in volume.stripes().skip(1) {
-        let more = verify_stripe(cluster, stripe).await?;
-        if whole.verdict == Verdict::Identical || more.verdict == Verdict::Different {
-            whole.verdict = more.verdict;
-        }
-        whole.lsn += more.lsn;
-        // Every stripe has the address space of the whole volume.
-        whole.slots_compared = whole.slots_compared.max(more.slots_compared);
-        whole.blocks_compared += more.blocks_compared;
-        whole.differences_found += more.differences_found;
-        whole.replicas.extend(more.replicas);
-        whole.differences.extend(more.differences);
+        merge(&mut whole, verify_stripe(cluster, stripe).await?);
     }
     Ok(whole)
+}
+
+/// Adds the report of a further stripe. The worst verdict counts.
+fn merge(whole: &mut VerifyReport, more: VerifyReport) {
+    if whole.verdict == Verdict::Identical || more.verdict == Verdict::Different {
+        whole.verdict = more.verdict;
+    }
+    whole.lsn += more.lsn;
+    // Every stripe has the address space of the whole volume.
+    whole.slots_compared = whole.slots_compared.max(more.slots_compared);
+    whole.blocks_compared += more.blocks_compared;
+    whole.differences_found += more.differences_found;
+    whole.replicas.extend(more.replicas);
+    whole.differences.extend(more.differences);
 }
 
 async fn verify_stripe(cluster: &Cluster, stripe: StripeRef<'_>) -> ApiResult<VerifyReport> {

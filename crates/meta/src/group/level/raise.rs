@@ -27,6 +27,11 @@ pub(crate) enum Trigger {
 }
 
 impl Trigger {
+    fn is_fulfilled(&self, catalogue: &Catalogue) -> bool {
+        let is_formed = matches!(self, Self::Formation) && catalogue.cluster().is_some();
+        catalogue.feature_level() >= FeatureLevel::NEWEST || is_formed
+    }
+
     /// Whether the level may rise although `node` blocks it. The `founders` have connected with the
     /// newest level while the cluster was being formed.
     fn waives(&self, node: NodeId, reason: BlockReason, founders: &BTreeSet<NodeId>) -> bool {
@@ -110,9 +115,7 @@ impl GroupInner {
             return GroupResponse::Unsure("the leader has not applied its log yet".to_owned());
         }
         let catalogue = self.catalogue.borrow().clone();
-        let current = catalogue.feature_level();
-        let is_formed = matches!(trigger, Trigger::Formation) && catalogue.cluster().is_some();
-        if current >= FeatureLevel::NEWEST || is_formed {
+        if trigger.is_fulfilled(&catalogue) {
             return GroupResponse::LevelRaised { index };
         }
         let survey = match self.check_raise(&trigger).await {

@@ -5,7 +5,7 @@ use holdfast_api::types::{ErrorBody, ErrorCode};
 use holdfast_cluster::{Cluster, api::errors, peer::OrphanReplica};
 use holdfast_meta::{Catalogue, Command, Incarnation, LifecyclePhase, Rejected, ReplicaMember};
 use holdfast_types::{Epoch, NodeId, VolumeId};
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 /// The orphaned replicas of each volume, with their nodes. The best of each stripe comes first.
 pub(super) type OrphansByVolume = BTreeMap<VolumeId, Vec<(NodeId, OrphanReplica)>>;
@@ -74,4 +74,15 @@ pub(super) fn adoption(
     };
     // The first stripe goes first, because only its record lets an operator see and delete the others.
     Ok((id, id.stripes().map(adopt).collect()))
+}
+
+pub(super) fn ranked(mut found: OrphansByVolume) -> OrphansByVolume {
+    for orphans in found.values_mut() {
+        // Within each stripe, the replica with the most recent label comes first.
+        orphans.sort_by_key(|(node, OrphanReplica { label: report, .. })| {
+            let rank = report.replica_label.as_ref().map(|it| it.rank());
+            (report.stripe, Reverse((rank, report.promised)), *node)
+        });
+    }
+    found
 }
