@@ -140,6 +140,9 @@ impl SlotStore {
     /// It keeps more free slots when it is larger. Of a supply that ends below its capacity, it cannot
     /// take a rest that is smaller than its last step.
     pub(crate) fn growth_overhead(&self, more: u64, supply: u64) -> u64 {
+        // The other parts may return some of their slots. A claim beyond that only asks what there is.
+        let most = supply.saturating_add(self.shares().map_or(0, |it| it.taken_slots()));
+        let more = if more <= most { more } else { supply };
         let has_rest = more > 0 && (supply < self.growth_slots() || self.shares.is_some());
         self.kept_of_growth(more) + if has_rest { GROWTH_SLOTS_LAST } else { 0 }
     }

@@ -49,7 +49,11 @@ impl DriveShares {
     pub(super) fn free_slots(&self) -> u64 {
         let on_device =
             self.extents.as_ref().map_or(u64::MAX, |it| it.free_bytes() / SLOT_BYTES as u64);
-        on_device.min(self.slots_max.saturating_sub(self.usage.lock().total()))
+        on_device.min(self.slots_max.saturating_sub(self.taken_slots()))
+    }
+
+    pub(super) fn taken_slots(&self) -> u64 {
+        self.usage.lock().total()
     }
 
     /// Lets a part that has `slots` take `more`, unless that exceeds the limit.

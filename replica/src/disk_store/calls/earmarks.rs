@@ -79,9 +79,7 @@ impl DiskStore {
             true => 0,
             false => store.available_growth_slots().min(underlying_bytes / SLOT_BYTES as u64),
         };
-        // Other parts may add to the supply. A claim beyond the capacity only asks what there is.
         let more = SlotStore::needed_to_promise(lacking);
-        let more = if more <= store.growth_slots() { more } else { growth };
         let unreturned = SlotStore::promised(SlotStore::UNRETURNED_SLOTS);
         let returnable = if store.can_reclaim() { left.saturating_sub(unreturned) } else { 0 };
         ClaimBalance {
