@@ -159,8 +159,8 @@ impl Cluster {
                     ));
                 }
                 Verdict::Short { short, is_confirmed } => {
-                    if is_confirmed && self.trash_covers(volume, claims, &short).await {
-                        wait.expect_trash();
+                    let helps = is_confirmed && self.trash_covers(volume, claims, &short).await;
+                    if helps && wait.asks_trash(Instant::now()) {
                         for it in &short {
                             let room = Room::Reservation(it.missing_bytes);
                             self.request_room(it.drive.first_part(), room, &volume.name).await;

@@ -15,8 +15,10 @@ use std::{
 
 /// How long a drive may be short before that counts. It applies its log and ends deletions meanwhile.
 const SHORT_MAX: Duration = Duration::from_secs(3);
-/// How long it waits for the trash to give way, which takes a commit and a checkpoint.
+/// How long a claim asks the trash to give way. The drive may first wait for other claims to end.
 const TRASH_WAIT_MAX: Duration = Duration::from_secs(20);
+/// How long it then still waits. Its last request can cause a purge, which takes a commit and a checkpoint.
+const PURGE_MAX: Duration = Duration::from_secs(8);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Shortage {
@@ -42,12 +44,13 @@ pub(super) enum Verdict {
 pub(super) struct Wait {
     began: Instant,
     short_since: Option<Instant>,
-    awaits_trash: bool,
+    /// When the trash was last asked to give way.
+    asked_at: Option<Instant>,
 }
 
 impl Wait {
     pub(super) fn since(began: Instant) -> Self {
-        Self { began, short_since: None, awaits_trash: false }
+        Self { began, short_since: None, asked_at: None }
     }
 
     pub(super) fn judge(
@@ -74,13 +77,16 @@ impl Wait {
         }
     }
 
-    pub(super) fn expect_trash(&mut self) {
-        self.awaits_trash = true;
+    /// Whether there is still time to ask the trash, which the caller must then do.
+    pub(super) fn asks_trash(&mut self, now: Instant) -> bool {
+        let has_time = now - self.began < TRASH_WAIT_MAX;
+        self.asked_at = has_time.then_some(now).or(self.asked_at);
+        has_time
     }
 
     /// Whether a claim that is short should fail now.
     pub(super) fn gives_up(&self, now: Instant) -> bool {
-        !self.awaits_trash || now - self.began >= TRASH_WAIT_MAX
+        self.asked_at.is_none_or(|at| now >= (at + PURGE_MAX).max(self.began + TRASH_WAIT_MAX))
     }
 }
 
@@ -194,5 +200,20 @@ mod tests {
         let shortage = Shortage { drive: drive(1), needed_bytes: 2, missing_bytes: 1 };
         let lasting = Verdict::Short { short: vec![shortage], is_confirmed: true };
         assert_eq!(judge(&[(0, short), (3, short)]), lasting);
+    }
+
+    #[test]
+    fn a_claim_outlasts_every_purge_that_it_has_asked_for() {
+        let began = Instant::now();
+        let at = |s| began + Duration::from_secs(s);
+        // The trash would help until the first time, and the claim fails at the second.
+        for (helps_until_s, ends_s) in [(0, 3), (5, 20), (19, 27), (60, 27)] {
+            let mut wait = Wait::since(began);
+            let end = (3..60).find(|&s| {
+                let _ = s <= helps_until_s && wait.asks_trash(at(s));
+                wait.gives_up(at(s))
+            });
+            assert_eq!(end, Some(ends_s), "{helps_until_s}");
+        }
     }
 }
