@@ -36,11 +36,10 @@ mod token;
 mod turn;
 mod write;
 
-pub(crate) use crate::store::StoreError;
 pub use api::{
     DIGEST_SLOTS_MAX, DiskStoreOptions, Event, Extents, FillError, FillPass, FormatOptions,
-    HOLD_MS_MAX, NewVolume, ReadError, ReadSegments, RecoveryReport, SlotDigest, SpareSpace, Tag,
-    VolumeReport, WantedLog,
+    HOLD_MS_MAX, NewVolume, ReadError, ReadSegments, RecoveryReport, SlotDigest, SpareSpace,
+    StoreError, Tag, VolumeReport, WantedLog,
 };
 pub use calls::earmarks::ClaimBalance;
 pub use calls::usage::{DiskSpace, LogSpace, MapCacheUsage, ReplicaLayers, Shortage};

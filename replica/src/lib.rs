@@ -21,13 +21,13 @@ pub use disk_store::{
     EntryBody, EntryMeta, EntryMetaError, Event, Extents, FillError, FillPass, FormatOptions,
     FreshSlots, HOLD_MS_MAX, LogSpace, META_VERSION, MapCacheUsage, MetaOp, NewVolume,
     REPLICA_LABEL_BYTES_MAX, REVERT_MARKER_VERSION, ReadError, ReadSegments, RecoveryReport,
-    ReplicaLayers, Shortage, SlotDigest, SpareSpace, Tag, VolumeReport, WantedLog,
+    ReplicaLayers, Shortage, SlotDigest, SpareSpace, StoreError, Tag, VolumeReport, WantedLog,
 };
 pub use drive::{Drive, PART_PREFIX};
 pub use lease::{FENCED_PER_GRANT_MAX, HOLDERS_MAX, LeaseGranter, SharedGranter};
 pub use memory::{MemoryClaim, MemoryShare};
 pub use server::{ConnId, PullId, PullReport, ReplicaServer, ServerOutput};
 pub use store::{
-    Deletion, FsckOptions, FsckReport, Inconsistency, PhysSlot, REPLICAS_PER_DISK_MAX, StoreError,
+    Deletion, FsckOptions, FsckReport, Inconsistency, PhysSlot, REPLICAS_PER_DISK_MAX,
     VolumeSummary, disk_ids_at, drive_of_further_parts, fsck,
 };

@@ -1,6 +1,5 @@
 //! The options, events and reports of the disk store's public interface.
 
-use super::StoreError;
 use holdfast_io::DiskError;
 use holdfast_types::{
     BlockMask, Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, SLOT_BLOCKS, SlotNo, StripeId,
@@ -12,6 +11,7 @@ use holdfast_wire::{
 };
 use std::sync::Arc;
 
+pub use crate::store::StoreError;
 pub use holdfast_wire::ReadSegments;
 
 /// A caller-chosen id that matches a call to the [`Event`] that answers it.
