@@ -44,8 +44,8 @@ impl EngineCore {
     }
 
     pub(super) fn sequencer(&mut self) -> Sequencer<'_> {
-        let Self { volume, state, set, log, members, encryption, requests, out, .. } = self;
-        Sequencer { volume, state, set, log, members, encryption, requests, out }
+        let Self { volume, state, time, set, log, members, encryption, requests, out, .. } = self;
+        Sequencer { volume, state, time, set, log, members, encryption, requests, out }
     }
 
     pub(super) fn snapshot_sequencer(&mut self) -> SnapshotSequencer<'_> {

@@ -2,18 +2,19 @@
 //!
 //! Credits are a conservative estimate, so the engine asks the members that are short to check the
 //! exact need and reserve it. The write proceeds once a commit quorum has space, and fails with
-//! `NoSpace` if no quorum can have it.
+//! `NoSpace` if no quorum can have it, not even with the voters that are about to return.
 
 use super::ops::{
     InFlightKind, InFlightOp, OpId, OpPart, SpaceReservation, Write, WriteBody, WriteStage,
 };
 use super::{
-    CommandBuffer, EngineCommand, Log, MemberId, MemberSet, Members, OpTag, ReplicaSet, Requests,
-    Responder, Time, split,
+    CommandBuffer, EngineCommand, LinkState, Log, MemberId, MemberSet, Members, OpTag, ReplicaSet,
+    Requests, Responder, Time, split,
 };
 use holdfast_block::BlockError;
 use holdfast_types::{BLOCK_BYTES, BlockRange, Lsn};
 use holdfast_wire::Credits;
+use std::time::Duration;
 
 /// The maximum number of blocks in one reservation, equal to the largest client write.
 pub const RESERVE_BLOCKS_MAX: u64 = (32 << 20) / BLOCK_BYTES as u64;
@@ -77,6 +78,22 @@ impl Members {
         if let Some(member) = self.get_mut(id) {
             member.reserving = member.reserving.saturating_sub(1);
         }
+    }
+
+    /// Returns whether the members that have not `denied` space form a quorum only together with
+    /// some that have just left. File systems treat `NoSpace` as final, so a write outwaits a reconnect.
+    #[cold]
+    pub(super) fn may_bring_space(&self, denied: MemberSet, set: &ReplicaSet, time: &Time) -> bool {
+        let is_recent = |since| {
+            time.now.is_some_and(|now| now.saturating_duration_since(since) < set.shrink_after())
+        };
+        let returning = self.which(|member| {
+            member.absent_since.is_some_and(is_recent)
+                && !member.is(LinkState::Lost)
+                && !member.is_full_for(Duration::ZERO)
+        });
+        let willing = self.streaming().without(denied);
+        !set.acknowledges(willing) && set.acknowledges(willing.union(returning.without(denied)))
     }
 }
 
@@ -164,6 +181,7 @@ impl SpaceReserver<'_> {
             self.requests.queues.ready.push_back(id);
         } else if !reserve.denied.is_empty()
             && !self.set.acknowledges(streaming.without(reserve.denied))
+            && !self.members.may_bring_space(reserve.denied, self.set, self.time)
         {
             let untouched = write.last == Lsn::ZERO;
             self.requests.unreserve(id, self.out);
@@ -173,7 +191,7 @@ impl SpaceReserver<'_> {
                 self.responder().cut_short(id, BlockError::NoSpace);
             }
         } else if reserve.asked.is_empty() {
-            // Members became unavailable in the meantime. Wait for a quorum like any other write.
+            // Members are unavailable. Wait for a quorum like any other write.
             write.stage = WriteStage::Ready;
             self.requests.queues.ready.push_back(id);
         }

@@ -9,7 +9,7 @@ use super::{
     CommandBuffer, EncryptionState, Lifecycle, LinkState, Log, MemberSet, Members, ReplicaSet,
     Requests, VolumeSettings,
 };
-use super::{space::ReserveRequest, split};
+use super::{Time, space::ReserveRequest, split};
 use holdfast_io::Buf;
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, block_crc};
 use holdfast_wire::{BlockCrcs, Credits, RecordOp};
@@ -24,7 +24,8 @@ enum SequenceOutcome {
     Done,
     /// The write used up its share, or yields to a snapshot, and moves to the back of the queue.
     Yielded,
-    /// The write waits for earlier discards to commit, and lets the writes behind it pass.
+    /// The write waits for earlier discards to commit, or for a member with space to return. It
+    /// lets the writes behind it pass.
     Deferred,
     /// The write must wait, and blocks the writes behind it.
     Stalled,
@@ -117,6 +118,7 @@ impl NextRecord {
 pub(super) struct Sequencer<'a> {
     pub(super) volume: &'a VolumeSettings,
     pub(super) state: &'a Lifecycle,
+    pub(super) time: &'a Time,
     pub(super) set: &'a ReplicaSet,
     pub(super) log: &'a mut Log,
     pub(super) members: &'a mut Members,
@@ -214,6 +216,9 @@ impl Sequencer<'_> {
                     // up without intervention. Asking the members that denied slots again would not
                     // help.
                     return SequenceOutcome::Stalled;
+                }
+                if self.members.may_bring_space(denied, self.set, self.time) {
+                    return SequenceOutcome::Deferred;
                 }
                 let Some(write) = self.requests.ops.write_mut(id) else {
                     return SequenceOutcome::Gone;

@@ -1,6 +1,6 @@
 //! Tests that a commit quorum has free space before a write gets an LSN.
 
-use super::rig::{PLENTY, TestEngine};
+use super::rig::{PLENTY, SHRINK_AFTER, TestEngine};
 use crate::core::{EngineEvent, MemberId, STALL_MAX};
 use holdfast_block::{Op, SessionId};
 use holdfast_wire::{Credits, Record, RecordOp};
@@ -147,6 +147,31 @@ fn a_member_without_slots_is_asked_once_while_another_frees_log_space() {
     rig.reserved(false);
     rig.reserved(false);
     assert_eq!(rig.turn(), ["reply 1 2 NoSpace"]);
+}
+
+#[test]
+fn a_write_waits_briefly_for_the_voter_that_would_complete_a_quorum_with_space() {
+    let waiting = || {
+        let mut rig = TestEngine::serving(3);
+        rig.credits(1, credits(0, 1 << 20));
+        rig.member_down(2);
+        rig.write(1, 0, 4096, 1);
+        assert_eq!(rig.turn(), ["reserve 1 0+1"]);
+        rig.reserved(false);
+        assert_eq!(rig.turn(), [""; 0]);
+        rig
+    };
+    let mut rig = waiting();
+    rig.rejoin(2, &[(4, 1), (5, 11)], 11);
+    rig.credits(2, PLENTY);
+    rig.turn();
+    assert!(matches!(rig.records.last().unwrap().op, RecordOp::Write { .. }));
+
+    let mut rig = waiting();
+    rig.tick(SHRINK_AFTER);
+    assert!(rig.turn().contains(&"reserve 1 0+1".to_owned()));
+    rig.reserved(false);
+    assert!(rig.turn().contains(&"reply 1 1 NoSpace".to_owned()));
 }
 
 #[test]
