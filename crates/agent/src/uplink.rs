@@ -15,6 +15,7 @@ use holdfast_link::gate::{
     admission::{self, AdmissionRequest},
     restricted::dial,
 };
+use holdfast_link::greeting::GreetingError;
 use holdfast_local::Config;
 use holdfast_trust::{RestrictedKey, RestrictedKeys, SigningRequest, Token, now_s};
 use holdfast_types::NodeId;
@@ -69,7 +70,8 @@ pub(crate) fn unexpected() -> ErrorBody {
     ErrorBody::new(ErrorCode::Internal, message, "check that all nodes run the same release")
 }
 
-fn no_answer(address: &str, error: &io::Error) -> ErrorBody {
+fn no_answer(address: &str, error: io::Error) -> ErrorBody {
+    let error = GreetingError::from(error);
     let message = format!("the storage node at {address} does not answer: {error}");
     ErrorBody::new(ErrorCode::Unavailable, message, "")
 }
@@ -89,7 +91,7 @@ pub(crate) async fn exchange(
     match timeout(within, exchanged).await.map_err(io::Error::from).flatten() {
         Ok(Reply::Refused(error)) => Err(error),
         Ok(reply) => Ok(reply),
-        Err(error) => Err(no_answer(address, &error)),
+        Err(error) => Err(no_answer(address, error)),
     }
 }
 
@@ -194,7 +196,7 @@ impl Uplink {
         let identity = self.identity.lock().clone();
         let connecting = detour::connect(&identity, &self.paths, key, address, route);
         let dialled = timeout(QUICK_MAX, connecting).await.map_err(io::Error::from).flatten();
-        let mut stream = dialled.map_err(|error| no_answer(address, &error))?;
+        let mut stream = dialled.map_err(|error| no_answer(address, error))?;
         let reply = exchange(&mut stream, address, request, within).await?;
         Ok((stream, reply))
     }

@@ -28,9 +28,12 @@ const VERSION_PREFIX: &str = "this node speaks version ";
 /// The reason why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub enum GreetingError {
-    /// The other node cannot be reached, or has closed the connection.
+    /// The other node cannot be reached.
     #[error(transparent)]
-    Io(#[from] io::Error),
+    Io(io::Error),
+    /// The stream ended before a whole message had arrived.
+    #[error("the other node closed the connection")]
+    Closed,
     /// The peer sent a malformed or unexpected frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
@@ -48,6 +51,15 @@ pub enum GreetingError {
     /// The peer did not answer in time.
     #[error("no answer within {} s", GREETING_MAX.as_secs())]
     TimedOut,
+}
+
+impl From<io::Error> for GreetingError {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => Self::Closed,
+            _ => Self::Io(error),
+        }
+    }
 }
 
 impl GreetingError {
