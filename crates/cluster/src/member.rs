@@ -53,7 +53,7 @@ use holdfast_meta::{
     Catalogue, Command, CommandOutcome, MetaGroup, NodeSpec, ProposeError, Volume, VolumeName,
     repair_controller::RepairPolicy,
 };
-use holdfast_types::{DiskId, NodeId, VolumeId};
+use holdfast_types::{DiskId, DriveId, NodeId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock, Weak},
@@ -98,8 +98,8 @@ pub struct Cluster {
     rollback: Arc<rollback::RollbackCheck>,
     outdated: Arc<outdated::CatalogueCheck>,
     pub room_requests: Arc<parking_lot::Mutex<RoomRequests>>,
-    /// This node makes one claim at a time, so that the first of two that exclude each other holds.
-    pub claim_turn: Arc<tokio::sync::Mutex<()>>,
+    /// A drive takes one claim at a time, so that the first of two that exclude each other holds.
+    pub claim_turns: Arc<parking_lot::Mutex<BTreeMap<DriveId, Arc<tokio::sync::Mutex<()>>>>>,
     pub growths: Arc<parking_lot::Mutex<PendingGrowths>>,
     pub unsettled_snapshots: Arc<unsettled::UnsettledSnapshots>,
     pub restricted_processes: Arc<restricted_processes::RestrictedProcesses>,
@@ -145,7 +145,7 @@ impl Cluster {
             rollback: Arc::default(),
             outdated: Arc::default(),
             room_requests: Arc::default(),
-            claim_turn: Arc::default(),
+            claim_turns: Arc::default(),
             growths: Arc::default(),
             unsettled_snapshots: Arc::default(),
             restricted_processes: Arc::default(),

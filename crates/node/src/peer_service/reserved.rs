@@ -41,7 +41,8 @@ pub(super) async fn answer(
 }
 
 async fn make(cluster: &Cluster, claim: &SpaceClaim) -> Result<ClaimState, ShardGone> {
-    let _turn = cluster.claim_turn.lock().await;
+    let turns = cluster.claim_turns.lock().entry(claim.drive).or_default().clone();
+    let _turn = turns.lock().await;
     // A claim that cannot fit must not take the free space from other volumes, even for a moment.
     let (state, purpose) = (assess(cluster, claim).await?, claim.purpose);
     let fits = matches!(state, ClaimState::Held | ClaimState::Growing);
