@@ -118,12 +118,8 @@ impl Tenant<'_> {
             self.primary.detach().await?;
         }
         let (sent_ms, mut attempts, mut accepted) = (now_ms(), 0, false);
-        let mut was_idle = false;
+        let (mut was_idle, mut was_sent) = (false, false);
         let result = eventually(async || {
-            // Stop if an earlier attempt promoted the standby but its response was lost.
-            if attempts > 0 && volume.show().await?["backups"]["standby"] == false {
-                return Ok(Value::Null);
-            }
             accepted = !is_planned || attempts >= PLANNED_ATTEMPTS;
             attempts += 1;
             if !accepted {
@@ -133,10 +129,15 @@ impl Tenant<'_> {
                 was_idle |= status.is_ok_and(|it| it["state"] == "idle");
                 require!(was_idle, Progress, "the old cluster has not shipped all its writes");
             }
-            Ok(volume
-                .site
-                .call("promote_standby", &[&self.name], json!({"accept_data_loss": accepted}))
-                .await?)
+            let promote = json!({"accept_data_loss": accepted});
+            let is_repeated = std::mem::replace(&mut was_sent, true);
+            match volume.site.call("promote_standby", &[&self.name], promote).await {
+                // The answer to an earlier attempt was lost. A read could not tell, because it may be stale.
+                Err(error) if is_repeated && error.message().contains("is not a standby") => {
+                    Ok(Value::Null)
+                }
+                answer => Ok(answer?),
+            }
         })
         .await?;
         let promoted_ms = now_ms();
