@@ -14,7 +14,7 @@ impl StripePlanner<'_> {
     pub(super) fn plan_engine_move(&self) -> Option<Command> {
         let whole = self.stripe.volume;
         let (volume, epoch) = (whole.id, whole.epoch);
-        let Some(at) = whole.attached.map(|it| it.node) else { return self.move_transfer() };
+        let Some(at) = whole.attached.map(|it| it.node) else { return self.move_maintenance() };
         let silent_ms = self.observed.silent_ms.get(&at).copied();
         let is_silent = silent_ms.is_some_and(|ms| ms >= self.rules.take_over_after_ms);
         let is_stuck = self.observed.stuck_engines.contains(&volume);
@@ -38,18 +38,18 @@ impl StripePlanner<'_> {
         }
     }
 
-    /// Moves a maintenance engine with a transfer, which may never end, off a node that is draining, is
-    /// unfit, or lacks the transfer's key.
-    fn move_transfer(&self) -> Option<Command> {
-        let at =
-            self.stripe.volume.maintenance_node.filter(|_| self.stripe.volume.has_transfer())?;
-        let is_able =
-            self.is_fit(at) && !self.observed.keyless.contains(&(self.stripe.volume.id, at));
-        if is_able && self.catalogue.scheduling_state(at) != SchedulingState::Draining {
+    /// Moves a maintenance engine off a node that cannot host it. It may well be running there, but would
+    /// not learn of further work. A transfer may never end, so it also leaves a draining or unfit node.
+    fn move_maintenance(&self) -> Option<Command> {
+        let volume = self.stripe.volume;
+        let at = volume.maintenance_node?;
+        let is_unwanted =
+            !self.is_fit(at) || self.catalogue.scheduling_state(at) == SchedulingState::Draining;
+        if self.observed.can_host(volume.id, at) && !(is_unwanted && volume.has_transfer()) {
             return None;
         }
-        let mut nodes = self.present().map(|copy| copy.node);
-        let node = nodes.find(|node| self.works(*node) && self.is_fit(*node))?;
+        let present = volume.voters().filter(|copy| !self.observed.is_missing(copy));
+        let node = present.map(|copy| copy.node).find(|it| self.works(*it) && self.is_fit(*it))?;
         Some(self.maintain_on(Some(node)))
     }
 

@@ -6,7 +6,7 @@ mod tests;
 
 use super::{
     finding::{Finding, ProgressMark, classify, is_in_sync},
-    stuck::{avoid_unfit_nodes, awaits_engine, unable_nodes, volumes_of},
+    stuck::{avoid_unfit_nodes, awaits_engine, is_left_over, unable_nodes, volumes_of},
 };
 use holdfast_api::types::VolumeState;
 use holdfast_cluster::NodeStates;
@@ -126,7 +126,12 @@ impl Observer {
             request_repair(&mut observed, rules, copy, finding, elapsed_ms(trouble.since));
         }
 
-        let engines = reports.values().flat_map(|report| &report.engines);
+        let engines = reports.iter().flat_map(|(&node, report)| {
+            report
+                .engines
+                .iter()
+                .filter(move |it| !is_left_over(states, catalogue, (node, it.stripe)))
+        });
         for engine in engines.filter(|engine| engine.state == VolumeState::Serving) {
             // A lost replica is not in sync, although it may still stream from the open files of a
             // disk that cannot be reopened after a restart.

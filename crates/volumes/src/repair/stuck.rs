@@ -4,7 +4,7 @@
 
 use holdfast_cluster::{BrokenPaths, NodeStates};
 use holdfast_meta::{Catalogue, StripeRef, Volume, repair_controller::ObservedState};
-use holdfast_types::NodeId;
+use holdfast_types::{NodeId, StripeId};
 
 /// The volumes whose engines the planner considers, which it does with their first stripes.
 pub(super) fn volumes_of<'a>(stripes: &[StripeRef<'a>]) -> impl Iterator<Item = &'a Volume> {
@@ -14,6 +14,16 @@ pub(super) fn volumes_of<'a>(stripes: &[StripeRef<'a>]) -> impl Iterator<Item = 
 /// Whether `node` applies no changes of the catalogue. No other fault keeps an engine from starting.
 fn misses_changes(states: &NodeStates, node: NodeId) -> bool {
     states.unfit(node).is_some_and(|it| it.stops_catalogue())
+}
+
+/// Whether `node` runs the engine of `stripe` only because it has missed the end of its attachment.
+pub(super) fn is_left_over(
+    states: &NodeStates,
+    catalogue: &Catalogue,
+    (node, stripe): (NodeId, StripeId),
+) -> bool {
+    misses_changes(states, node)
+        && catalogue.volume(stripe.volume()).and_then(|it| catalogue.engine_node(it)) != Some(node)
 }
 
 /// Keeps the planner from sending engines and new replicas to an unfit node, or behind broken paths.

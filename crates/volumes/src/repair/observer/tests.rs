@@ -7,9 +7,11 @@ use holdfast_cluster::peer::{
     DiskReport, EngineReport, FaultKind, IoCounters, MemberReport, NodeReport, NodeState,
     PathFault, RecoveryReport, ReplicaReport, Symptom, Vitals,
 };
-use holdfast_fixtures::{VOLUME, copy, one_volume};
-use holdfast_meta::{Command, DiskSpec, FillLimits, NodeSpec, repair_controller::plan};
-use holdfast_types::{DiskId, Lsn};
+use holdfast_fixtures::{VOLUME, copy, one_volume, take_snapshot};
+use holdfast_meta::{
+    Command, DiskSpec, FillLimits, NodeSpec, SnapshotChange, repair_controller::plan,
+};
+use holdfast_types::{DiskId, Lsn, SnapshotId};
 use std::time::Duration;
 
 const RULES: RepairPolicy = RepairPolicy {
@@ -420,6 +422,24 @@ fn an_engine_that_cannot_start_on_a_sick_node_fails_over() {
         let epoch = world.volume().epoch;
         assert_eq!(plan_after(&world, &sick, 1), [Command::HandOver { volume, epoch, to }]);
     }
+}
+
+#[test]
+fn a_revert_does_not_wait_for_an_engine_on_a_node_that_misses_changes() {
+    let (volume, [sick, to]) = (VOLUME, [1, 2].map(|it| copy(it).node));
+    let mut world = World::new(Fault::Behind, false, false);
+    world.is_repaired = true;
+    take_snapshot(&mut world.catalogue, 1, Some("a"));
+    let snapshot = SnapshotId::from_u128(1);
+    world.apply(Command::Snapshot(SnapshotChange::Revert { snapshot, engine: sick }));
+    let mut answers = world.answers(0);
+    assert_eq!(plan_after(&world, &answers, 3600), []);
+    sicken(&mut answers, sick, FaultKind::StoreHung);
+    let moved = Command::MaintenanceAttach { volume, epoch: world.volume().epoch, node: Some(to) };
+    assert_eq!(plan_after(&world, &answers, 0), std::slice::from_ref(&moved));
+    world.apply(moved);
+    assert!(facts(&world, &answers).observed.served.is_empty(), "the old engine does not count");
+    assert_eq!(plan_after(&world, &answers, 3600), []);
 }
 
 #[test]
