@@ -27,7 +27,11 @@ impl StripePlanner<'_> {
         let is_usable = |copy: &&ReplicaMember| {
             self.observed.disks.contains_key(&copy.disk) && !self.observed.is_missing(copy)
         };
-        let mut holders = source.set.members.iter().filter(is_usable);
+        // A node that answers may still never create the member.
+        let is_stalled = |copy: &ReplicaMember| self.observed.is_stalled(copy.disk.drive());
+        let usable = source.set.members.iter().filter(is_usable);
+        let has_no_choice = usable.clone().all(is_stalled);
+        let mut holders = usable.filter(|copy| has_no_choice || !is_stalled(copy));
         if holders.clone().any(|holder| self.present().any(|copy| copy.disk == holder.disk)) {
             return None;
         }

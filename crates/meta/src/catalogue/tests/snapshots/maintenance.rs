@@ -136,3 +136,27 @@ fn a_clone_without_a_quorum_of_first_members_starts_from_the_remaining_replicas(
         assert!(!clone.lowest_stripe().awaits_first_members() && !catalogue.is_pinned(id(1)));
     }
 }
+
+#[test]
+fn a_clone_leaves_a_sick_node_that_has_not_created_it() {
+    let mut catalogue = sample();
+    take(&mut catalogue, 1, named("a"));
+    let mut new = clones::new_clone(1, "copy", 1);
+    let first = ReplicaMember { replica: replica(11), ready: false, ..member(1) };
+    new.volume.set = ReplicaSet::first(vec![first]);
+    apply(&mut catalogue, SnapshotChange::Clone(Box::new(new)));
+    for (sick, expected) in [(vec![], None), (vec![1], Some(node_id(2))), (vec![1, 2, 3], None)] {
+        let observed = ObservedState {
+            disks: [1, 2, 3].map(|n| (disk_id(n), 1 << 40)).into(),
+            avoided_drives: sick.into_iter().map(|n| disk_id(n).drive()).collect(),
+            unstarted_ms: [(CLONE.first_stripe(), 5000)].into(),
+            ..ObservedState::default()
+        };
+        let commands = crate::repair_controller::plan(&catalogue, &observed, RULES, || replica(20));
+        let restarted = commands.iter().find_map(|command| match command {
+            Command::Snapshot(SnapshotChange::RestartClone { member, .. }) => Some(member.node),
+            _ => None,
+        });
+        assert_eq!(restarted, expected);
+    }
+}
