@@ -192,7 +192,7 @@ impl Timeline {
     pub(crate) fn parts(&self) -> Vec<Run> {
         let mut parts = Vec::new();
         for run in &self.runs {
-            let mut start = run.start;
+            let (first, mut start) = (parts.len(), run.start);
             for hole in
                 self.holes.iter().filter(|it| it.is_in(run) && it.before.next < run.head.next)
             {
@@ -202,6 +202,8 @@ impl Timeline {
                 start = hole.after;
             }
             parts.extend((start.next <= run.head.next).then(|| Run { start, ..run.clone() }));
+            // Holes have the dates of log objects, which exceed the head of a superseded owner's run.
+            parts[first..].iter_mut().for_each(|part| part.limit_dates(run.head.time_ms));
         }
         parts
     }

@@ -13,7 +13,7 @@
 mod leaps;
 mod steps;
 
-use crate::{Point, Purpose, Timeline, clock::is_future};
+use crate::{Backup, Point, Purpose, Timeline, clock::is_future};
 use std::collections::BTreeMap;
 
 /// An engine leaves a date in the log once a minute. In a log of release 0.6, a longer silence may
@@ -87,10 +87,16 @@ impl Timeline {
     pub(crate) fn covered_ms(&self, point: &Point) -> u64 {
         let Some(base) = self.root.stored(point.backup) else { return 0 };
         let horizons = self.horizons();
-        // A base is dated after its snapshot, so its date does not prove which writes it has.
+        // A base is dated after its snapshot, and a superseded backup may lack the writes of another
+        // owner, so their dates do not prove which writes they have.
+        let proves = |it: &Backup| {
+            it.purpose != Purpose::Base
+                && self.root.is_current(it)
+                && horizons.has_passed(it.taken_ms)
+        };
         let (lsn, is_proven) = match &point.log {
             Some(log) => (log.last_lsn, horizons.is_valid_in_run(log.run, point.time_ms)),
-            None => (base.lsn, base.purpose != Purpose::Base && horizons.has_passed(point.time_ms)),
+            None => (base.lsn, proves(base)),
         };
         if is_proven {
             return point.time_ms;
@@ -104,9 +110,7 @@ impl Timeline {
             .map(|(_, mark)| mark.time_ms);
         let older_backups =
             self.root.backups.iter().filter(|it| it.history == base.history && it.lsn <= lsn);
-        let backup_dates = older_backups
-            .filter(|it| it.purpose != Purpose::Base && horizons.has_passed(it.taken_ms))
-            .map(|it| it.taken_ms);
+        let backup_dates = older_backups.filter(|it| proves(it)).map(|it| it.taken_ms);
         log_dates.chain(backup_dates).max().unwrap_or(0)
     }
 }

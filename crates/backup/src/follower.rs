@@ -181,8 +181,10 @@ impl<'a> Follower<'a> {
         let repository = self.repository;
         let check = |root: &Root| root.check_owner(me).and_then(|()| root.check_epoch(me, epoch));
         // From this commit on, the old owner can neither publish a backup nor start a run.
-        let (last_snapshot, host) = (self.standby.last_snapshot(), &repository.target.host);
-        repository.update(|root| root.take_over(me, epoch, last_snapshot, host.now_ms())).await?;
+        let (last_snapshot, target) = (self.standby.last_snapshot(), &repository.target);
+        repository
+            .update(|root| root.take_over(me, epoch, last_snapshot, target.latest_ms()))
+            .await?;
         // The old owner's shipper does not read the root while it appends, so it is fenced by
         // creating the object that it would write next.
         let mut timeline = repository.timeline().await?;

@@ -76,7 +76,8 @@ pub struct Root {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promotion {
     /// A number that increases with each promotion. It is at least the promotion's time in
-    /// milliseconds, which orders two promotions even if the record of the first was lost.
+    /// milliseconds, which orders two promotions even if the record of the first was lost. If
+    /// this promotion is lost, the old owner's restorable times end at that time.
     pub generation: u64,
     /// The promoted standby.
     pub owner: Owner,
@@ -232,6 +233,13 @@ pub(crate) struct Mark {
 }
 
 impl Run {
+    /// Lowers the dates of the run's start and head to `limit_ms`, which only weakens their promises.
+    pub(crate) fn limit_dates(&mut self, limit_ms: u64) {
+        for mark in [&mut self.start, &mut self.head] {
+            mark.time_ms = mark.time_ms.min(limit_ms);
+        }
+    }
+
     /// Whether the log can be replayed on top of `backup`.
     pub(crate) fn has_base(&self, backup: &Backup) -> bool {
         backup.purpose == Purpose::Base

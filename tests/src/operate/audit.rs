@@ -103,7 +103,7 @@ impl Tenant<'_> {
         for volume in self.copy.iter().chain([&self.primary]) {
             volume.audit().await?;
         }
-        if let Some(former) = self.secondary.as_ref().filter(|_| self.standby.is_none()) {
+        if let Some(former) = self.former_primary() {
             former.check().await?;
             former.detach().await?;
         }

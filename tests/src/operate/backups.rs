@@ -87,14 +87,30 @@ impl Tenant<'_> {
     pub(super) fn expected(&self, stored: &Value, point: &Point) -> Option<History> {
         let (history, backups, spans) =
             (self.primary.history.borrow(), intact_backups(stored), spans(stored));
+        // Once the bucket has lost a promotion, the former primary's schedules make backups again.
+        let or_former = |mut states: History, backup: Option<&&Value>| {
+            let may_be_stale =
+                self.is_damaged && backup.is_some_and(|it| it["schedule"].is_string());
+            if let Some(former) = self.former_primary().filter(|_| may_be_stale) {
+                states.push(former.image(), now_ms()..now_ms());
+            }
+            states
+        };
         match point {
-            Point::Newest => Some(history.since(newest_ms(stored)?)),
+            Point::Newest => {
+                let date = newest_date(stored)?;
+                let backup = backups.iter().find(|it| it["taken_ms"] == *date);
+                Some(or_former(history.since(real_ms(date)), backup))
+            }
             Point::Backup(name) => {
                 let backup = backups.iter().find(|it| it["name"] == *name)?;
                 let scheduled = || {
                     history.between(real_ms(&backup["taken_ms"]), real_ms(&backup["completed_ms"]))
                 };
-                Some(self.backups.get(name).cloned().unwrap_or_else(scheduled))
+                Some(or_former(
+                    self.backups.get(name).cloned().unwrap_or_else(scheduled),
+                    Some(backup),
+                ))
             }
             Point::Time(ms) => {
                 // A wrong clock excuses later writes in a restore, but never a missing one.

@@ -131,6 +131,11 @@ impl<'a> Tenant<'a> {
         !self.primary.id.is_empty()
     }
 
+    /// The secondary, unless it is a standby.
+    pub(super) fn former_primary(&self) -> Option<&Volume> {
+        self.secondary.as_ref().filter(|_| self.standby.is_none())
+    }
+
     pub(super) fn new_name(&mut self, prefix: &str) -> String {
         self.serial += 1;
         format!("{prefix}{}", self.serial)
@@ -151,6 +156,8 @@ impl<'a> Tenant<'a> {
         let upgraded = usize::from(self.world.is_upgraded.get());
         let (standby, snapshots) =
             (usize::from(self.standby.is_some()), self.snapshots.len().min(1));
+        // A loss in the bucket lets a former primary write there again.
+        let former = usize::from(self.former_primary().is_some());
         self.random.weighted(&[
             (8, Step::Write),
             (2, Step::Detach),
@@ -171,7 +178,7 @@ impl<'a> Tenant<'a> {
             (8, Step::Restore),
             (12 - 9 * standby, Step::Standby),
             (9 * standby * upgraded, Step::Promote),
-            (2 * upgraded, Step::DamageBucket),
+            ((2 + 4 * former) * upgraded, Step::DamageBucket),
             (usize::from(self.serial > NAMES_MIN) * upgraded, Step::StartAgain),
         ])
     }

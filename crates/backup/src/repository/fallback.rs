@@ -5,6 +5,7 @@ use super::{EMPTIED, Repository};
 use crate::{
     Error, Promotion, Result, Root, Seen,
     damage::{Fault, unless_lost},
+    is_future,
     root::Run,
 };
 use std::sync::Arc;
@@ -39,6 +40,7 @@ impl Repository {
 
     /// Restores ownership to the volume that `known` names, if `root` lacks that promotion. The
     /// earlier owner may have written since. Its data stays, but no longer counts as the newest.
+    /// Its log lacks the promoted volume's writes, so it covers no time after the promotion.
     pub(super) async fn reinstate(
         &self,
         root: Arc<Root>,
@@ -55,6 +57,11 @@ impl Repository {
         if root.owner.is_some_and(|owner| owner != promotion.owner) {
             let timeline = self.timeline_of(root, Seen::default()).await?;
             timeline.runs.iter().for_each(|run| next.close_run(run));
+            // A date in the future stays, because it is the evidence that the run's clock was wrong.
+            let present_ms = self.target.present_ms();
+            for run in next.runs.iter_mut().filter(|it| !is_future(it.head.time_ms, present_ms)) {
+                run.limit_dates(promotion.generation);
+            }
             next.close_writers(|_| true);
             next.lines.successors.clear();
             next.superseded = next.live().map(|backup| backup.id).collect();

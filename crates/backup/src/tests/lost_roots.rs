@@ -52,6 +52,26 @@ async fn a_promoted_volume_regains_ownership_after_its_root_is_lost() {
 }
 
 #[tokio::test]
+async fn an_old_owner_covers_no_time_after_a_lost_promotion() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_, promoted) = witnessed(directory.path()).await;
+    commit_promotion(&promoted, STANDBY, Some(3000)).await;
+    let newest = promoted.numbered("roots", promoted.numbered_root().await.unwrap().0);
+    fs::remove_file(directory.path().join(newest)).unwrap();
+    // The old owner's log reaches second 6.
+    let timeline = promoted.timeline().await.unwrap();
+    assert_eq!(timeline.spans(), [2000..=3000]);
+    assert_eq!(timeline.latest().await.unwrap().time_ms, 3000);
+    assert!(restore(&promoted, timeline.at(3000).await.unwrap()).await.unwrap() == state_at(3));
+
+    let unaware = TestStore::new(directory.path()).repository();
+    let stale = Snapshot::new(&state_at(5), &state_at(4));
+    stale.back_up(&unaware, Purpose::Manual, 20).await.unwrap();
+    let latest = promoted.timeline().await.unwrap().latest().await.unwrap();
+    assert_eq!((latest.backup, latest.time_ms), (20, 3000));
+}
+
+#[tokio::test]
 async fn a_remembered_promotion_yields_to_a_later_one_of_any_release() {
     for generation in [None, Some(2)] {
         let directory = tempfile::tempdir().unwrap();

@@ -187,6 +187,7 @@ async fn create(
     let state = format!("{} ({}) in {}", stored.name(), preview.source, opened.name);
     let what = match is_standby {
         true => format!("follows {state} as a standby"),
+        false if preview.time_ms == 0 => format!("restoring {state} as of an unknown time"),
         false => format!("restoring {state} as of {}", format_time(preview.time_ms)),
     };
     backups.note(name, &what);
