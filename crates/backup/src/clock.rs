@@ -103,7 +103,8 @@ impl Target {
         Ok(store_ms.filter(|_| store_ms != marker_ms))
     }
 
-    async fn modified_ms(&self, name: &str) -> Result<Option<u64>> {
+    /// The date that the store has given to an object, if it has a clock.
+    pub(crate) async fn modified_ms(&self, name: &str) -> Result<Option<u64>> {
         self.store.modified_ms(name.to_owned()).await.map_err(|error| self.failed(name, error))
     }
 

@@ -8,13 +8,15 @@
 //! beyond it is invalid. Two modules find the contradictions that this comparison cannot show:
 //!
 //! - [`steps`] finds the runs whose clock was corrected afterwards. They have no valid date at all.
+//!   If the log ends before the correction, the store's date of its last object shows it.
 //! - [`leaps`] finds the times that a clock skipped without ending its run.
 
 mod leaps;
 mod steps;
 
-use crate::{Backup, Point, Purpose, Timeline, clock::is_future};
+use crate::{Backup, Point, Purpose, Timeline, clock::is_future, root::Run};
 use std::collections::BTreeMap;
+pub(crate) use steps::Correction;
 
 /// An engine leaves a date in the log once a minute. In a log of release 0.6, a longer silence may
 /// be a step of its clock.
@@ -43,6 +45,19 @@ impl Horizons {
     }
 }
 
+/// See [`Timeline::limits`].
+fn limits_of(runs: &[Run]) -> BTreeMap<u64, u64> {
+    let (mut limits, mut limit_ms) = (BTreeMap::new(), u64::MAX);
+    for run in steps::uncorrected(runs).into_iter().rev() {
+        limits.insert(run.id, limit_ms);
+        // An engine that had no lease starts its run without a time.
+        if run.start.time_ms > 0 {
+            limit_ms = limit_ms.min(run.start.time_ms);
+        }
+    }
+    limits
+}
+
 impl Timeline {
     fn horizons(&self) -> Horizons {
         Horizons { present_ms: self.repository.target.present_ms(), limits: self.limits() }
@@ -50,15 +65,7 @@ impl Timeline {
 
     /// The earliest start of a later run, by the id of each run that has valid dates.
     pub(crate) fn limits(&self) -> BTreeMap<u64, u64> {
-        let (mut limits, mut limit_ms) = (BTreeMap::new(), u64::MAX);
-        for run in steps::uncorrected(&self.runs).into_iter().rev() {
-            limits.insert(run.id, limit_ms);
-            // An engine that had no lease starts its run without a time.
-            if run.start.time_ms > 0 {
-                limit_ms = limit_ms.min(run.start.time_ms);
-            }
-        }
-        limits
+        limits_of(&self.corrected_runs())
     }
 
     /// Whether the log has no later date than `time_ms`, apart from dates in the future.
@@ -86,7 +93,9 @@ impl Timeline {
     /// own date does not prove that, the date of an older state does.
     pub(crate) fn covered_ms(&self, point: &Point) -> u64 {
         let Some(base) = self.root.stored(point.backup) else { return 0 };
-        let horizons = self.horizons();
+        // A correction only shows that dates are too early, and such a date is still a lower bound.
+        let present_ms = self.repository.target.present_ms();
+        let horizons = Horizons { present_ms, limits: limits_of(&self.runs) };
         // A base is dated after its snapshot, and a superseded backup may lack the writes of another
         // owner, so their dates do not prove which writes they have.
         let proves = |it: &Backup| {

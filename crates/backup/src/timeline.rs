@@ -3,6 +3,7 @@
 use crate::{
     Backup, Error, Purpose, Repository, Result, Root,
     damage::Hole,
+    dates::Correction,
     overlay::LogRange,
     root::{Contents, Mark, Run},
 };
@@ -67,6 +68,8 @@ pub struct Timeline {
     pub(crate) unreadable_end: Option<Error>,
     /// See [`Self::find_leaps`].
     pub(crate) leaps: BTreeMap<u64, u64>,
+    /// See [`Self::find_correction`].
+    pub(crate) correction: Option<Correction>,
     /// See [`Self::id`].
     pub(crate) line: VolumeId,
     /// The root with the states of all lines.
@@ -125,11 +128,13 @@ impl Repository {
             holes,
             unreadable_end,
             leaps,
+            correction: None,
         };
         let mut timeline = listed.extend_to(seen).await?;
         if let Some(run) = timeline.runs.last_mut() {
             run.head.stopped &= timeline.root.waiting <= Some(timeline.head_epoch);
         }
+        timeline.correction = timeline.find_correction().await?;
         timeline.leaps = timeline.find_leaps().await?;
         Ok(timeline)
     }

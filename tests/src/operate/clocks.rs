@@ -166,7 +166,13 @@ impl Tenant<'_> {
         site.turn.set(node);
         let work = async {
             sleep(JUMP_DELAY).await;
-            self.back_up_now().await
+            self.back_up_now().await?;
+            // The log then ends with wrong dates, and no later run corrects them.
+            if self.random.one_in(4) {
+                sleep(Duration::from_millis(DATING_LAG_MS)).await;
+                site.attempt("unprotect_volume", &[&self.name], NONE).await;
+            }
+            Checked::Ok(())
         };
         tokio::try_join!(world.jump(&site, node, offset_s), work)?;
         let corrected_ms = now_ms();

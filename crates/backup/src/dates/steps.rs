@@ -5,9 +5,18 @@ use super::SILENCE_MAX_MS;
 use crate::{
     Result, Timeline,
     clock::{SKEW_MS, is_future},
-    damage::unless_lost,
+    damage::{unless_lost, unless_unusable},
     root::{Mark, Run},
 };
+use std::borrow::Cow;
+
+/// Evidence that the clock of the log's last run was behind, although no run has followed it.
+#[derive(Clone, Copy)]
+pub(crate) struct Correction {
+    run: u64,
+    /// The [`Run::clock_offset_ms`] of the earlier run whose clock was right.
+    clock_offset_ms: i64,
+}
 
 /// How far the clocks of two runs are apart.
 fn distance_ms(one: &Run, other: &Run) -> u64 {
@@ -37,6 +46,41 @@ pub(super) fn uncorrected(runs: &[Run]) -> Vec<&Run> {
 }
 
 impl Timeline {
+    /// Finds out whether the log has ended while its clock was behind. The present cannot show that
+    /// alone, because it also passes the earlier dates if the clock was set back for good. The
+    /// store's date of the last object must therefore agree with the earlier clock too.
+    pub(crate) async fn find_correction(&self) -> Result<Option<Correction>> {
+        let has_dated_object = |run: &&Run| run.start.next < run.head.next && run.head.time_ms > 0;
+        let Some(last) = self.runs.last().filter(has_dated_object) else { return Ok(None) };
+        let shown_by = |reading_ms: u64| {
+            let silence_ms = reading_ms.saturating_sub(last.head.time_ms);
+            let clock_offset_ms = self.resumed_offset_ms(last, silence_ms)?;
+            let is_other_clock = clock_offset_ms.abs_diff(last.clock_offset_ms) > SKEW_MS;
+            is_other_clock.then_some(Correction { run: last.id, clock_offset_ms })
+        };
+        let target = &self.repository.target;
+        let present_ms = target.present_ms();
+        if shown_by(present_ms).is_none() {
+            return Ok(None);
+        }
+        let written = target.modified_ms(&self.repository.log_name(last.head.next - 1)).await;
+        let written_ms = unless_unusable(written)?.ok().flatten();
+        Ok(written_ms.and_then(|written_ms| shown_by(written_ms.min(present_ms))))
+    }
+
+    /// The runs, followed by one without an id or a date that stands for the [`Correction`].
+    pub(super) fn corrected_runs(&self) -> Cow<'_, [Run]> {
+        let mut runs = Cow::from(&self.runs[..]);
+        // The view of a line may end with another run.
+        if let Some((last, Correction { clock_offset_ms, .. })) =
+            self.runs.last().zip(self.correction).filter(|(last, it)| last.id == it.run)
+        {
+            let start = Mark { time_ms: 0, ..last.head };
+            runs.to_mut().push(Run { id: 0, start, head: start, clock_offset_ms, ..last.clone() });
+        }
+        runs
+    }
+
     /// Estimates [`Run::clock_offset_ms`] for a new shipper whose first change has the date
     /// `start_ms`. No monotonic clock connects that shipper with its predecessor.
     pub(crate) async fn clock_offset_at(&self, start_ms: u64) -> Result<i64> {

@@ -183,6 +183,20 @@ async fn a_silence_between_engines_is_restorable_only_if_the_store_has_seen_it()
     }
 }
 
+/// No later run tells a clock that was behind from one that was set back for good, but the store does.
+#[tokio::test]
+async fn a_log_that_ends_while_its_clock_is_behind_keeps_its_earlier_times() {
+    for (written_s, expected) in [(20, [Some(5), None]), (20 - DAY_S, [None, Some(15)])] {
+        let rig = Rig::new().await;
+        rig.ship(1, 0, &[0, -DAY_S]).await;
+        rig.back_up(Purpose::Base, 1, 0).await;
+        rig.back_up(Purpose::Base, 11, -DAY_S).await;
+        rig.store.log_ms.store(at(written_s), Relaxed);
+        assert_eq!([rig.restored(5).await, rig.restored(15 - DAY_S).await], expected);
+        assert_eq!(rig.timeline().await.latest().await.unwrap().time_ms, at(20 - DAY_S));
+    }
+}
+
 #[tokio::test]
 async fn no_time_is_restored_from_an_engine_whose_clock_is_ahead() {
     let rig = Rig::new().await;

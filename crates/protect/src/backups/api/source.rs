@@ -109,8 +109,8 @@ fn effective_time(opened: &Opened<'_>, timeline: &Timeline, at_ms: u64) -> Optio
     let epoch = owner.map(|it| it.backups.stored_epoch(it.epoch));
     let stopped =
         timeline.stopped().filter(|(_, last)| Some(*last) == epoch && timeline.ends_by(at_ms));
-    let at_ms = stopped.map_or(at_ms, |(stopped_ms, _)| at_ms.min(stopped_ms));
-    timeline.spans().iter().any(|span| span.contains(&at_ms)).then_some(at_ms)
+    let (end_ms, spans) = (stopped.map(|(stopped_ms, _)| at_ms.min(stopped_ms)), timeline.spans());
+    [at_ms].into_iter().chain(end_ms).find(|ms| spans.iter().any(|span| span.contains(ms)))
 }
 
 /// The state of `stored` that `request` names.
