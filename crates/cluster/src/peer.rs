@@ -46,8 +46,8 @@ pub use reason::{Fault, FaultKind, Obstacle, ObstacleKind};
 pub use records::{AuditRecord, IoCounters, RecoveryReport};
 pub use reports::{
     ClientReport, DiskReport, EngineReport, LocalEvent, LogEnd, MemberReport, NodeReport,
-    OrphanReplica, RebuildReport, ReplicaReport, ScrubRecord, SlotChecksums, SurvivingState,
-    UsageReport,
+    OrphanReplica, RebuildReport, ReplicaReport, ScrubRecord, SlotChecksums, StaleVolume,
+    SurvivingState, UsageReport,
 };
 pub use routes::Router;
 pub use snapshot_query::{SnapshotQuery, SnapshotResponse};

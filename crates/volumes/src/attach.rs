@@ -23,6 +23,8 @@ use std::{collections::BTreeSet, ops::ControlFlow, time::Duration};
 const ATTACH_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const JOINING_POLL: Duration = Duration::from_millis(5);
+/// A node reports within this time that its metadata store hangs.
+const STALL_REPORT_MAX: Duration = Duration::from_secs(11);
 /// The timeout for an engine to complete its in-flight requests and stop.
 const DETACH_MAX: Duration = Duration::from_secs(20);
 
@@ -103,7 +105,19 @@ pub async fn attach_shared(
     let command = plan::shared(&cluster.catalogue(), &volume, wanted)?;
     moves::check_new_user(cluster, &volume, wanted.user).await?;
     let shared = changed(cluster, &volume, expect, command).await?;
+    if let Some(engine) = volume.attached.map(|it| it.node)
+        && !volume.serving_nodes().chain(volume.remote_users()).any(|it| it == wanted.user)
+    {
+        Box::pin(await_catalogue(cluster, engine)).await;
+    }
     served(cluster, &shared, wanted.user, wanted.read_only).await
+}
+
+/// Waits until `node` has applied the committed changes, or has had the time to report that it cannot.
+async fn await_catalogue(cluster: &Cluster, node: NodeId) {
+    let is_current =
+        || async move { cluster.lagging_among(vec![node]).await.is_empty().then_some(()) };
+    Retry::every(POLL_INTERVAL).within(STALL_REPORT_MAX).until(is_current).await;
 }
 
 /// Releases a node's attachment without contacting that node, which the next engine fences anyway.
@@ -147,9 +161,9 @@ async fn served(
         // During the wait, the engine may move, or another request may change the attachment.
         let catalogue = cluster.catalogue();
         let engine = plan::engine_of(&catalogue, volume.id, node)?;
-        let node = name_of(cluster, engine);
+        let (access, node) = ((node, read_only), name_of(cluster, engine));
         let progress = match cluster.volume_report(engine, volume.id).await {
-            Ok(report) => plan::progress(&catalogue, volume, read_only, &report),
+            Ok(report) => plan::progress(&catalogue, volume, access, &report),
             Err(error) => Progress::Waiting(Some(format!("node {node} does not answer: {error}"))),
         };
         match progress {

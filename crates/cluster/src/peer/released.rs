@@ -180,7 +180,7 @@ impl From<ReleasedReport> for NodeReport {
             false => (stripe, Obstacle::new(ObstacleKind::Unknown, text)),
         };
         let waiting = waiting.into_iter().map(typed).collect();
-        Self { version, disks, engines, replicas, waiting }
+        Self { version, disks, engines, replicas, waiting, stale_volumes: Vec::new() }
     }
 }
 

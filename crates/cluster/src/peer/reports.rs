@@ -1,14 +1,14 @@
 //! What a node reports to its peers about its disks, engines and replicas. The encoding is
-//! positional, except that of [`NodeReport`], so a released type never changes.
+//! positional, except that of [`NodeReport`] and its [`StaleVolume`]s, so a released type never changes.
 
 use super::{IoCounters, Obstacle, RecoveryReport};
 use holdfast_api::types::{ReplicaState, VolumeState};
 use holdfast_engine::runtime::CatchUpStatus;
-use holdfast_meta::LabelReport;
+use holdfast_meta::{LabelReport, Volume};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{
     BlockMask, DiskId, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId, SLOT_BLOCKS, SlotNo,
-    StripeId,
+    StripeId, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -54,9 +54,34 @@ pub struct NodeReport {
     pub replicas: Vec<ReplicaReport>,
     /// Stripes attached here that are not served, and why.
     pub waiting: Vec<(StripeId, Obstacle)>,
+    /// The volumes of the engines by id, but only while the node applies no changes of the catalogue.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stale_volumes: Vec<StaleVolume>,
+}
+
+/// How a node serves a volume from a catalogue that may be out of date.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StaleVolume {
+    pub volume: VolumeId,
+    /// The relays and restricted nodes that it admits.
+    pub remote_users: Vec<NodeId>,
+    /// Whether a client other than a relay is connected.
+    pub has_clients: bool,
 }
 
 impl NodeReport {
+    pub fn stale_volume(&self, volume: VolumeId) -> Option<&StaleVolume> {
+        self.stale_volumes
+            .get(self.stale_volumes.binary_search_by_key(&volume, |it| it.volume).ok()?)
+    }
+
+    /// The remote users of `volume` that its engine on this node refuses, because the node has missed
+    /// their arrival.
+    pub fn missed_users(&self, volume: &Volume) -> Vec<NodeId> {
+        let Some(stale) = self.stale_volume(volume.id) else { return Vec::new() };
+        volume.remote_users().filter(|it| !stale.remote_users.contains(it)).collect()
+    }
+
     /// Why a stripe that is attached to the node is not served.
     pub fn obstacle(&self, stripe: StripeId) -> Option<&Obstacle> {
         self.waiting.iter().find(|(id, _)| *id == stripe).map(|(_, obstacle)| obstacle)

@@ -67,6 +67,7 @@ fn apply_rules(report: &mut Report<'_>) {
         replicas::volume(report, volume);
         waiting::volume(report, volume);
         waiting::restricted_users(report, volume);
+        waiting::missed_users(report, volume);
         tasks::share(report, volume);
         load::volume(report, volume);
         throttling::volume(report, volume);

@@ -107,6 +107,9 @@ impl ClusterView {
             users.retain(|user| restricted.is_none_or(|node| node == user.0));
             !users.is_empty()
         });
+        for volume in &mut evidence.volumes {
+            volume.missed_users.retain(|user| restricted.is_none_or(|node| node == user.0));
+        }
         // The paths show whether the silent nodes are down, or this node is cut off from them.
         // They also show why a replica is not created.
         let mut replicas = evidence.volumes.iter().flat_map(|it| &it.replicas);

@@ -182,6 +182,7 @@ impl ClusterView {
             doubt: stripe.doubts.get(&replica.replica).copied(),
         });
         let report = stripe.volume.attached.and_then(|it| self.report(it.node));
+        let missed = report.into_iter().flat_map(|it| it.missed_users(stripe.volume));
         StripeEvidence {
             id: stripe.id,
             name: stripe.volume.shown_name(),
@@ -189,6 +190,7 @@ impl ClusterView {
             attachment: stripe.volume.current_attachment(),
             engine: stripe.volume.attached.map(|attached| attached.node),
             relays: stripe.volume.relays.iter().copied().collect(),
+            missed_users: missed.map(|node| (node, self.name(node))).collect(),
             is_shown: !stripe.volume.is_internal() && !stripe.volume.is_in_trash(),
             is_writable: stripe.volume.attached.is_some_and(|attached| !attached.read_only),
             is_reserved: stripe.volume.has_reserved_space(),

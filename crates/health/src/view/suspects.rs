@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 pub(super) async fn find(cluster: &Cluster) -> BTreeSet<VolumeId> {
     let scope = Scope::disks(cluster.node_ids());
-    let states = cluster.states(&scope, &[Topic::Exceptions, Topic::Spaces]).await;
+    let states = cluster.states(&scope, &[Topic::Exceptions, Topic::Spaces, Topic::Faults]).await;
     let can_attach =
         super::stale_reason(&cluster.meta.status()).is_none() && !cluster.is_store_hung();
     select(&cluster.catalogue(), states, can_attach)
@@ -21,13 +21,17 @@ fn select(catalogue: &Catalogue, states: NodeStates, can_attach: bool) -> BTreeS
     let (mut replicas, mut suspects) = (BTreeSet::new(), BTreeSet::new());
     for (node, state) in states.known {
         let Some(found) = state.exceptions else { continue };
+        replicas.extend(found.absent.into_iter().chain(found.suspect));
+        replicas.extend(found.lagging.into_iter().map(|(replica, _)| replica));
+        suspects.extend(found.not_serving.into_iter().map(StripeId::volume));
+        // A node cannot list its deviations from changes that it has missed.
+        if state.faults.iter().any(|it| it.stops_catalogue()) {
+            continue;
+        }
         answered.insert(node);
         // A disk whose space came too late may be full.
         let roomy = state.spaces.iter().filter(|it| it.free_bytes >= FULL_BELOW_BYTES);
         good_disks.extend(roomy.map(|it| it.disk).filter(|it| found.disks.contains(&(*it, false))));
-        replicas.extend(found.absent.into_iter().chain(found.suspect));
-        replicas.extend(found.lagging.into_iter().map(|(replica, _)| replica));
-        suspects.extend(found.not_serving.into_iter().map(StripeId::volume));
     }
     let is_bad =
         |it: &ReplicaMember| !good_disks.contains(&it.disk) || replicas.contains(&it.replica);

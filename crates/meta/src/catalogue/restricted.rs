@@ -31,6 +31,11 @@ impl Volume {
     pub fn has_remote_clients(&self) -> bool {
         !self.relays.is_empty() || !self.restricted_users.is_empty()
     }
+
+    /// The nodes that the engine's node must admit: the relays and the restricted users.
+    pub fn remote_users(&self) -> impl Iterator<Item = NodeId> {
+        self.relays.iter().chain(&self.restricted_users).copied()
+    }
 }
 
 impl Catalogue {

@@ -8,7 +8,7 @@ use holdfast_cluster::{
     peer::{
         ClientReport, DiskReport, EngineReport, IoCounters, MemberReport, NodeReport, Obstacle,
         OrphanReplica, PeerQuery, PeerResponse, RebuildReport, RecoveryReport, ReplicaReport,
-        SlotChecksums, SurvivingState, UsageReport, released,
+        SlotChecksums, StaleVolume, SurvivingState, UsageReport, released,
     },
     security::{self, volume_keys},
 };
@@ -22,7 +22,7 @@ use holdfast_reconcile::label_report;
 use holdfast_replica::{ReadError, SlotDigest, VolumeReport};
 use holdfast_serving::{clients::HostConnections, reservations, shard_exports, unavailability};
 use holdfast_types::{ReplicaId, SLOT_BLOCKS, SLOT_BYTES, StripeId, VolumeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Why a query fails. The node that asked receives the text.
 #[derive(Debug, thiserror::Error)]
@@ -217,7 +217,23 @@ pub(super) async fn report(
     let engines = shard.volumes.iter().map(|volume| local_engine(context, volume)).collect();
     let waiting = unavailable_volumes(context, &shard, failed);
     let version = env!("CARGO_PKG_VERSION").to_owned();
-    Ok(NodeReport { version, disks, engines, replicas, waiting })
+    let stale_volumes = stale_volumes(context, &shard);
+    Ok(NodeReport { version, disks, engines, replicas, waiting, stale_volumes })
+}
+
+fn stale_volumes(context: &NodeContext, shard: &ShardStatus) -> Vec<StaleVolume> {
+    if shard.volumes.is_empty() || !state::faults(context).iter().any(|it| it.stops_catalogue()) {
+        return Vec::new();
+    }
+    let catalogue = context.cluster.catalogue();
+    let ids: BTreeSet<_> = shard.volumes.iter().map(|it| it.volume.volume()).collect();
+    let volumes = ids.into_iter().filter_map(|id| catalogue.volume(id));
+    let described = volumes.map(|it| StaleVolume {
+        volume: it.id,
+        remote_users: it.remote_users().collect(),
+        has_clients: !context.serving.clients.of(it.id).is_empty(),
+    });
+    described.collect()
 }
 
 /// Lists the volumes that are attached here but not serving, with the reason that clients also get.

@@ -67,7 +67,7 @@ pub(super) async fn gather(
     })
 }
 
-fn faults(context: &NodeContext) -> Vec<Fault> {
+pub(super) fn faults(context: &NodeContext) -> Vec<Fault> {
     let directory = context.data_dir_fault.lock().clone();
     let faults = [
         directory.map(|text| Fault::new(FaultKind::DataDirectory, text)),

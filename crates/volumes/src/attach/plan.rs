@@ -202,13 +202,17 @@ pub(super) enum Progress {
     Waiting(Option<String>),
 }
 
-/// `volume` is the record that the attach has returned.
+/// `volume` is the record that the attach to `user` has returned.
 pub(super) fn progress(
     catalogue: &Catalogue,
     volume: &Volume,
-    read_only: bool,
+    (user, read_only): (NodeId, bool),
     report: &NodeReport,
 ) -> Progress {
+    if catalogue.volume(volume.id).is_some_and(|it| report.missed_users(it).contains(&user)) {
+        let cause = "its engine's node has not learnt of the change, because its metadata store hangs or is full";
+        return Progress::Waiting(Some(cause.to_owned()));
+    }
     // The engine of an earlier attachment may still be running.
     let since = catalogue.attachment_generation(volume.id).map(|it| it.since);
     let is_new = |epoch| epoch >= volume.epoch && since.is_none_or(|since| epoch > since);

@@ -6,7 +6,7 @@ mod tests;
 
 use super::{
     finding::{Finding, ProgressMark, classify, is_in_sync},
-    stuck::{avoid_unfit_nodes, awaits_engine, is_left_over, unable_nodes, volumes_of},
+    stuck::{avoid_unfit_nodes, awaits_engine, is_left_over, must_yield, unable_nodes, volumes_of},
 };
 use holdfast_api::types::VolumeState;
 use holdfast_cluster::NodeStates;
@@ -91,12 +91,17 @@ impl Observer {
         self.unstarted.retain(|stripe, _| observed.unstarted_ms.contains_key(stripe));
 
         let awaited = std::mem::take(&mut self.awaited);
-        for volume in volumes_of(stripes).filter(|it| awaits_engine(states, catalogue, it)) {
+        for volume in volumes_of(stripes) {
+            let yields = must_yield(states, volume);
+            if !yields && !awaits_engine(states, catalogue, volume) {
+                continue;
+            }
             let unfit = unable_nodes((states, &paths), volume);
             let since = awaited.get(&volume.id).copied().flatten().unwrap_or(now);
             self.awaited.insert(volume.id, unfit.is_some().then_some(since));
             if let Some(unfit) = unfit
-                && (elapsed_ms(since) >= rules.take_over_after_ms.max(STUCK_MS)
+                && (yields
+                    || elapsed_ms(since) >= rules.take_over_after_ms.max(STUCK_MS)
                     || volume
                         .engine_move
                         .is_some_and(|to| states.vitals(to).is_some() && !unfit.contains(&to)))

@@ -2,7 +2,7 @@
 //!
 //! A slow start alone causes no failover, because a new engine would only repeat it.
 
-use holdfast_cluster::{BrokenPaths, NodeStates};
+use holdfast_cluster::{BrokenPaths, NodeStates, peer::EngineReport};
 use holdfast_meta::{Catalogue, StripeRef, Volume, repair_controller::ObservedState};
 use holdfast_types::{NodeId, StripeId};
 
@@ -61,10 +61,20 @@ pub(super) fn avoid_unfit_nodes(
 /// Whether a relayed volume waits for its engine to start, or to enforce a reservation.
 pub(super) fn awaits_engine(states: &NodeStates, catalogue: &Catalogue, volume: &Volume) -> bool {
     let Some(report) = volume.attached.and_then(|it| states.report(it.node)) else { return false };
-    let is_ready =
-        volume.stripes().all(|stripe| report.engine(stripe.id).is_some_and(|it| it.serving))
-            && catalogue.enforces(volume.id, catalogue.reservations(volume.id).fence);
+    // The engine of an earlier attachment may still be running.
+    let since = volume.attachment_generation.map(|it| it.since);
+    let serves = |it: &EngineReport| it.serving && since.is_none_or(|since| it.epoch > since);
+    let is_ready = volume.stripes().all(|stripe| report.engine(stripe.id).is_some_and(serves))
+        && catalogue.enforces(volume.id, catalogue.reservations(volume.id).fence);
     !is_ready && volume.has_remote_clients()
+}
+
+/// Whether the engine's node has missed a further user of the volume, and has no clients of its own. A
+/// failover would cut those off, because the node would not learn that it has to relay.
+pub(super) fn must_yield(states: &NodeStates, volume: &Volume) -> bool {
+    let Some(report) = volume.attached.and_then(|it| states.report(it.node)) else { return false };
+    report.stale_volume(volume.id).is_some_and(|it| !it.has_clients)
+        && !report.missed_users(volume).is_empty()
 }
 
 /// Returns the nodes that cannot run the volume's engine, if its own node is among them and

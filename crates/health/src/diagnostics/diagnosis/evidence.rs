@@ -124,6 +124,8 @@ pub(crate) struct StripeEvidence {
     /// The node that the volume is attached to.
     pub(crate) engine: Option<NodeId>,
     pub(crate) relays: Vec<NodeId>,
+    /// The relays and restricted nodes of which the engine's node has not learnt, with their names.
+    pub(crate) missed_users: Vec<(NodeId, String)>,
     /// Whether users see the volume. They do not see the cluster's internal volumes.
     pub(crate) is_shown: bool,
     /// Whether the volume is attached for writing.

@@ -59,6 +59,29 @@ pub(super) fn restricted_users(report: &mut Report<'_>, volume: &StripeEvidence)
     report.add_for(volume, draft);
 }
 
+/// Reports a serving volume whose engine refuses some of the nodes that use it.
+pub(super) fn missed_users(report: &mut Report<'_>, volume: &StripeEvidence) {
+    let Some(engine) = volume.engine else { return };
+    if volume.missed_users.is_empty() || volume.not_serving.is_some() {
+        return;
+    }
+    let names: Vec<&str> = volume.missed_users.iter().map(|it| it.1.as_str()).collect();
+    let (names, host) = (names.join(", "), report.evidence.name(engine));
+    let summary = format!(
+        "Volume {} is not served on {names}, because its engine's node {host} applies no changes \
+         of the catalogue.",
+        volume.name
+    );
+    let draft = Draft::new(Cause::NotServing, Severity::Critical, Component::Cluster, summary)
+        .category("volumes that some of their nodes cannot use")
+        .fact("nodes that the engine refuses", names)
+        .remedy(format!(
+            "Repair the data directory of {host}, or free space for it. Alternatively, disconnect \
+             the volume's clients from {host}, and the engine fails over to another node."
+        ));
+    report.add_for(volume, draft);
+}
+
 /// The age of the volume's oldest request on each node at which clients have long been waiting.
 pub(super) fn oldest_requests(evidence: &Evidence, volume: &StripeEvidence) -> Vec<Measurement> {
     let waits = evidence.long_waits.get(&volume.id).into_iter().flatten();

@@ -5,11 +5,11 @@ use crate::repair::plan::{self as pass, Baseline, Facts, Step};
 use holdfast_api::types::ReplicaState;
 use holdfast_cluster::peer::{
     DiskReport, EngineReport, FaultKind, IoCounters, MemberReport, NodeReport, NodeState,
-    PathFault, RecoveryReport, ReplicaReport, Symptom, Vitals,
+    PathFault, RecoveryReport, ReplicaReport, StaleVolume, Symptom, Vitals,
 };
 use holdfast_fixtures::{VOLUME, copy, one_volume, take_snapshot};
 use holdfast_meta::{
-    Command, DiskSpec, FillLimits, NodeSpec, SnapshotChange, repair_controller::plan,
+    Access, Command, DiskSpec, FillLimits, NodeSpec, SnapshotChange, repair_controller::plan,
 };
 use holdfast_types::{DiskId, Lsn, SnapshotId};
 use std::time::Duration;
@@ -151,7 +151,7 @@ impl World {
                 disks: vec![disk_report(disk.id, has(Fault::DiskFailed, disk.drive.node))],
                 engines: runs_engine.then(|| self.engine_report()).into_iter().collect(),
                 replicas: here.map(|it| self.replica_report(it)).collect(),
-                waiting: Vec::new(),
+                ..NodeReport::default()
             };
             let mark = if self.fault == Fault::Advancing { second } else { 7 };
             let vitals =
@@ -422,6 +422,37 @@ fn an_engine_that_cannot_start_on_a_sick_node_fails_over() {
         let epoch = world.volume().epoch;
         assert_eq!(plan_after(&world, &sick, 1), [Command::HandOver { volume, epoch, to }]);
     }
+}
+
+#[test]
+fn an_engine_that_has_missed_a_user_fails_over_unless_it_has_clients() {
+    let (volume, [at, to]) = (VOLUME, [1, 2].map(|it| copy(it).node));
+    let mut world = World::new(Fault::Behind, true, false);
+    world.is_repaired = true;
+    world.apply(Command::Relay { volume, node: to, relays: true });
+    for (remote_users, has_clients, moves) in
+        [(vec![to], false, false), (vec![], true, false), (vec![], false, true)]
+    {
+        let mut answers = world.answers(0);
+        sicken(&mut answers, at, FaultKind::StoreHung);
+        report(&mut answers, at).stale_volumes =
+            vec![StaleVolume { volume, remote_users, has_clients }];
+        let expected = Vec::from_iter(moves.then_some(Command::MoveEngine { volume, to }));
+        assert_eq!(plan_after(&world, &answers, if moves { 0 } else { 3600 }), expected);
+    }
+}
+
+#[test]
+fn the_engine_of_an_earlier_attachment_prevents_no_failover() {
+    let (volume, [at, to]) = (VOLUME, [1, 2].map(|it| copy(it).node));
+    let mut world = World::new(Fault::Behind, false, false);
+    world.is_repaired = true;
+    for node in [at, to] {
+        world.apply(Command::Attach { volume, node, access: Access::Shared { read_only: false } });
+    }
+    let mut answers = world.answers(0);
+    sicken(&mut answers, at, FaultKind::StoreHung);
+    assert_eq!(plan_after(&world, &answers, 10), [Command::MoveEngine { volume, to }]);
 }
 
 #[test]

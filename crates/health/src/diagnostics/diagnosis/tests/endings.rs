@@ -124,6 +124,7 @@ const FAULTS: &[(Change, Change)] = &[
     (|it| db(it).keys = vec![(node(1), text())], |it| db(it).keys[0].1 = None),
     (|it| _ = it.long_waits.insert(DB.first_stripe(), vec![(node(1), 15_000)]), |it| it.long_waits.clear()),
     (|it| _ = it.cut_off_users.insert((DB, node(1)), vec![(node(4), "app".into(), 15_000)]), |it| it.cut_off_users.clear()),
+    (|it| db(it).missed_users = vec![(node(3), "node3".into())], |it| db(it).missed_users.clear()),
     (|it| _ = it.duplicate_nodes.insert(node(4), ("app".into(), "::1".into())), |it| it.duplicate_nodes.clear()),
     (|it| set_pace(it, 2, 20_000), |it| set_pace(it, 2, 200)),
     (|it| db(it).awaits_revert = true, |it| db(it).awaits_revert = false),
