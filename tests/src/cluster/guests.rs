@@ -24,7 +24,13 @@ impl Cluster {
         self.dir(index).with_extension("token")
     }
 
-    /// Starts a process like the guest's own, but with other values for some of its flags.
+    /// Whether any node is set to run another program than the one under test.
+    pub(crate) fn has_other_release(&self) -> bool {
+        self.nodes.iter().any(|node| node.program.lock().is_ok_and(|it| it.is_some()))
+    }
+
+    /// Starts a process like the node's own, but with other values for some flags. An empty value
+    /// leaves its flag out.
     pub(crate) fn start_guest_with(
         &self,
         index: usize,
@@ -38,10 +44,16 @@ impl Cluster {
                 None => command.env_remove(name),
             };
         }
-        let mut replacement = None;
-        for arg in usual.get_args() {
-            command.arg(replacement.unwrap_or(arg));
-            replacement = changes.iter().find(|it| arg == it.0).map(|it| it.1);
+        let mut args = usual.get_args();
+        while let Some(arg) = args.next() {
+            if changes.iter().any(|it| arg == it.0) {
+                args.next();
+            } else {
+                command.arg(arg);
+            }
+        }
+        for (flag, value) in changes.iter().filter(|it| !it.1.is_empty()) {
+            command.arg(flag).arg(value);
         }
         Daemon::spawn_command(command)
     }

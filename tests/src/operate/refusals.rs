@@ -1,25 +1,14 @@
-//! Checks that an error is meant for people, and that each volume, node and disk that a refusal names can
-//! be shown (ADR 0117).
+//! Checks that the text of each answer is meant for people, and that each volume, node and disk that a
+//! refusal names can be shown (ADR 0117).
+
+mod wording;
 
 use super::failure::Failure;
 use super::site::{NONE, Site};
+use serde_json::Value;
 
 /// The refusals of requests with these words can name what exists only in a bucket or another cluster.
 const OF_BUCKETS: [&str; 3] = ["backup-targets", "promote", "protection"];
-
-/// Parts of Rust's debug output, and of the errors of libraries that mean nothing to a user.
-const INTERNALS: [&str; 10] = [
-    "Some(",
-    ": None",
-    "Err(",
-    " { ",
-    "forward request",
-    "deadline has elapsed",
-    "channel closed",
-    "early eof",
-    "openraft",
-    "when Read ",
-];
 
 /// The objects that a message names, each with the word for its kind.
 fn names(message: &str) -> Vec<(&'static str, String)> {
@@ -45,13 +34,25 @@ fn names(message: &str) -> Vec<(&'static str, String)> {
 }
 
 impl Site {
-    pub(super) fn check_words(&self, request: &str, explanation: &str) {
-        let Some(words) = INTERNALS.iter().find(|it| explanation.contains(**it)) else { return };
-        if self.journal.unshown.borrow_mut().insert((String::new(), (*words).to_owned())) {
-            let what =
-                format!("an error shows internals ({words:?}): {request} says: {explanation}");
-            self.journal.fail(None, &Failure::Truth(what));
+    /// Reports each kind of flaw once in a campaign.
+    pub(super) fn check_words(&self, request: &str, answer: &Value) {
+        let mut noted = self.journal.unshown.borrow_mut();
+        // The events and the errors that an earlier release has stored outlast the upgrade.
+        let earlier_release = (String::new(), String::new());
+        if self.injector.cluster.has_other_release() {
+            noted.insert(earlier_release.clone());
         }
+        let flaws = match noted.contains(&earlier_release) {
+            true => wording::of_error(answer),
+            false => wording::of_answer(answer),
+        };
+        for (flaw, words) in flaws {
+            if noted.insert((String::new(), flaw.clone())) {
+                let what = format!("an answer {flaw}: {request} says: {words}");
+                self.journal.fail(None, &Failure::Truth(what));
+            }
+        }
+        self.journal.count("answers whose words were checked");
     }
 
     /// An object may be deleted just after a refusal, so a name is wrong only if it is given again.

@@ -57,7 +57,10 @@ impl Site {
             }
             Ok(())
         })
-        .await
+        .await?;
+        // Like any answer, this one has its words checked.
+        self.attempt("events", &[], NONE).await;
+        Ok(())
     }
 
     /// Waits until `status`, the console's summary and `explain` agree, and report `cause` exactly

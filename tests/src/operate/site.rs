@@ -96,6 +96,7 @@ impl Site {
         let body = if body.is_null() { String::new() } else { format!(" '{body}'") };
         let line = format!("api {} {method} {path}{body}", self.path(node));
         self.note_advice(node, &answer);
+        self.check_words(&line, answer.as_ref().unwrap_or_else(|it| &it.body));
         match &answer {
             Ok(_) => {
                 self.journal.count_operation(id);
@@ -105,7 +106,6 @@ impl Site {
             }
             Err(error) => {
                 self.journal.trace(Some(&self.user), &format!("# {line} failed: {error}"));
-                self.check_words(&line, &error.explanation());
                 if error.status == 409 {
                     Box::pin(self.check_names(node, &line, error.message())).await;
                 }
