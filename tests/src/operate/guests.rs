@@ -17,14 +17,24 @@ pub(super) async fn join(site: &Site) -> Checked {
 }
 
 pub(super) async fn give_token(site: &Site, guest: usize) -> Checked {
+    give_token_as(site, guest, site.injector.cluster.is_restricted(guest)).await.map(drop)
+}
+
+/// Returns the token's name.
+pub(super) async fn give_token_as(
+    site: &Site,
+    guest: usize,
+    is_restricted: bool,
+) -> Checked<String> {
     let cluster = &site.injector.cluster;
-    let create = match cluster.is_restricted(guest) {
+    let create = match is_restricted {
         true => json!({"role": "restricted", "node": cluster.name(guest)}),
         false => json!({"role": "join"}),
     };
     let created = site.must("create_token", &[], create).await?;
-    Ok(std::fs::write(cluster.guest_token(guest), text(&created["token"]))
-        .map_err(Error::io("write a token"))?)
+    std::fs::write(cluster.guest_token(guest), text(&created["token"]))
+        .map_err(Error::io("write a token"))?;
+    Ok(text(&created["grant"]["name"]).to_owned())
 }
 
 pub(super) async fn start(site: &Site, guest: usize) -> Checked {

@@ -1,36 +1,52 @@
-//! Lets nodes join and leave, with the mistakes that people make with tokens, names and data directories.
-//! No mistake may cost a running node its volume, or an identity that the manual says is kept.
+//! Lets nodes of all roles join, stop and leave, with the mistakes that people make with tokens, names and
+//! data directories. A node that cannot start must say why, and its advice must work. No mistake may cost a
+//! running node its volume, or an identity that the manual says is kept.
+
+mod holders;
+mod machine;
+mod newcomer;
+mod restricted;
+mod starting;
 
 use super::failure::{Checked, Failure, eventually, require};
-use super::guests;
 use super::layout::MIB;
 use super::model::{self, BLOCK_BYTES};
+use super::scenario::Random;
 use super::site::{NONE, Site, items, text};
-use super::volume::{serial, write_at};
+use super::volume::write_at;
 use super::world::World;
+use super::{guests, small_node};
 use crate::Error;
+use crate::chaos::Campaign;
 use crate::chaos::injector::{FaultInjector, blocking};
-use crate::cluster::image;
-use crate::daemon::Daemon;
+use crate::cluster::{Cluster, Setup};
 use crate::nbd::Connection;
+use crate::simulation::is_simulated;
+use machine::{Machine, TRIAL};
 use serde_json::{Value, json};
 use std::cell::Cell;
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 /// The nodes' flags, with which they soon forget a compute node that has left.
 pub(super) const FLAGS: [&str; 2] = ["--forget-after", "60s"];
-const STEPS: usize = 6;
-/// A node that makes a mistake runs for this long, which exceeds the silence after which it is replaced.
-const TRIAL: Duration = Duration::from_secs(25);
+const STEPS: usize = 10;
+/// The nodes that join and leave the plain cluster.
+const PLAIN_NEWCOMERS: usize = 3;
+const VOTERS: usize = 3;
 /// A write may wait for a failover.
 const WRITE_MAX: Duration = Duration::from_secs(30);
+/// After a clean stop, a change takes less than an election, and a write less than a failover.
+const AFTER_STOP_MAX: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
 /// The group drops a learner that has not finished joining after two minutes of silence.
 const ABANDONED: Duration = Duration::from_secs(140);
-const POLL: Duration = Duration::from_secs(1);
+/// The restricted node's volume.
 const VOLUME: &str = "guest";
+/// A volume that the restricted node never gets.
+const SECRET: &str = "payroll";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
@@ -38,102 +54,179 @@ enum Step {
     WrongToken,
     /// It restarts with another name.
     WrongName,
-    /// It restarts with a damaged file, which is then restored.
+    /// It restarts with a damaged file, which is then restored or deleted.
     DamagedFile,
     /// A second process with its name starts beside it.
     Duplicate,
     /// It is removed, and tries to return with its old key and token.
     Removal,
+    /// It becomes a compute node and returns, with the other compute node as its seed.
+    Conversion,
     /// The cluster's keys are rotated while it is down.
     MissedRotation,
     /// The compute node is forgotten, and returns as a storage node.
     ChangeOfRole,
     /// A storage node loses power while it joins, and never returns.
     AbandonedJoin,
+    /// A node of any role joins despite obstacles, and leaves.
+    Newcomer,
+    /// Nodes of any role hold a volume or a snapshot that is to be deleted, or are to be removed.
+    Holders,
+    /// The leader, or the node of the restricted node's engine, stops cleanly.
+    CleanStop,
+    /// A storage node restarts with a new zone, which it cannot register without the others.
+    LoneRestart,
 }
 
+/// Each step with its weight, and whether a storage node may be dead meanwhile.
+const CHOICES: [(usize, (Step, bool)); 13] = [
+    (2, (Step::WrongToken, true)),
+    (1, (Step::WrongName, true)),
+    (1, (Step::DamagedFile, true)),
+    (3, (Step::Duplicate, true)),
+    (2, (Step::Removal, true)),
+    (2, (Step::Conversion, true)),
+    (1, (Step::MissedRotation, false)),
+    (2, (Step::ChangeOfRole, true)),
+    (1, (Step::AbandonedJoin, true)),
+    (5, (Step::Newcomer, false)),
+    (6, (Step::Holders, false)),
+    (2, (Step::CleanStop, false)),
+    (1, (Step::LoneRestart, false)),
+];
+
 struct Members<'a> {
-    world: &'a World<'a>,
     site: &'a Site,
-    compute: usize,
-    restricted: usize,
+    random: &'a Random,
+    compute: Machine<'a>,
+    restricted: Machine<'a>,
     /// The last write that the restricted node's volume has acknowledged.
     written: Cell<u32>,
 }
 
 impl World<'_> {
     pub(super) async fn change_membership(&self) -> Checked {
-        use Step::{
-            AbandonedJoin, ChangeOfRole, DamagedFile, Duplicate, MissedRotation, Removal,
-            WrongName, WrongToken,
-        };
+        Box::pin(self.change_plain_cluster()).await?;
         let (site, random) = (&self.sites[0], &self.random);
         self.start_first_cluster().await?;
-        let (compute, restricted) = (site.nodes(), site.nodes() + 1);
-        let members = Members { world: self, site, compute, restricted, written: Cell::new(0) };
-        site.must("create_volume", &[], json!({"name": VOLUME, "size_bytes": MIB})).await?;
+        let [compute, restricted] = [0, 1].map(|it| Machine::new(site, random, site.nodes() + it));
+        let members = Members { site, random, compute, restricted, written: Cell::new(0) };
+        for name in [VOLUME, SECRET] {
+            site.must("create_volume", &[], json!({"name": name, "size_bytes": MIB})).await?;
+        }
         members.attach().await?;
-        let weights = [
-            (2, WrongToken),
-            (1, WrongName),
-            (1, DamagedFile),
-            (3, Duplicate),
-            (2, Removal),
-            (1, MissedRotation),
-            (2, ChangeOfRole),
-            (1, AbandonedJoin),
-        ];
         for _ in 0..STEPS {
-            let step = random.weighted(&weights);
-            // A rotation needs every storage node.
-            let dead = (step != MissedRotation && random.one_in(3)).then(|| random.index(compute));
+            let (step, allows_dead) = random.weighted(&CHOICES);
+            let dead = (allows_dead && random.one_in(3)).then(|| random.index(site.nodes()));
             site.journal.fault(None, &format!("{step:?}, with the dead storage node {dead:?}"));
             blocking(&site.injector, move |it| dead.map_or(Ok(()), |node| it.kill(node))).await?;
             Box::pin(members.take(step)).await?;
             members.connect().await?;
-            blocking(&site.injector, FaultInjector::heal).await?;
-            site.wait_healthy().await?;
-            site.journal.count("changes of membership compared");
+            members.check_privacy(&[VOLUME]).await?;
+            site.settle(site.nodes() + 2).await?;
         }
+        Ok(())
+    }
+
+    /// A plain cluster admits a node to its group before it can reject it, and a small one makes it a
+    /// voter. It takes the place of the second cluster, which this event does not start.
+    async fn change_plain_cluster(&self) -> Checked {
+        let (unused, nodes) = (&self.sites[1], 1 + self.random.index(VOTERS));
+        let campaign = Campaign { nodes, secure: false, ..unused.injector.campaign.clone() };
+        let setup = Setup { nodes, guests: true, disk_shards: Some(1), ..small_node() };
+        let setup = setup.with(["--backend", campaign.backend]).in_namespaces();
+        let cluster = Cluster::prepare(unused.injector.cluster.root(), setup)?;
+        let injector = Arc::new(FaultInjector::new(cluster, campaign, Vec::new()));
+        let site = &Site { injector, turn: Rc::default(), ..unused.clone() };
+        if nodes > 1 {
+            let first = Machine::new(site, &self.random, 0);
+            blocking(&site.injector, |it| it.start(0, None)).await?;
+            let missing = Machine::new(site, &self.random, 1).address();
+            first
+                .check_starting(starting::Stuck::New, &missing, || site.injector.cluster.log(0))
+                .await?;
+        }
+        site.settle(nodes).await?;
+        for _ in 0..PLAIN_NEWCOMERS {
+            Box::pin(Machine::new(site, &self.random, nodes).come_and_go()).await?;
+            site.settle(nodes).await?;
+        }
+        for node in 0..nodes {
+            Machine::new(site, &self.random, node).stop().await?;
+        }
+        Ok(())
+    }
+}
+
+impl Site {
+    /// Ends all faults. The first `count` machines must then be the only nodes, have all the voters that
+    /// they can have, commit changes, and report no problem.
+    async fn settle(&self, count: usize) -> Checked {
+        blocking(&self.injector, FaultInjector::heal).await?;
+        self.wait_healthy().await?;
+        self.must("set_duty", &[self.node_name(0)], json!({"duty": "full"})).await?;
+        let expected = BTreeSet::from_iter((0..count).map(|it| self.node_name(it)));
+        eventually(async || {
+            let status = self.call("status", &[], NONE).await?;
+            let (listed, nodes) = (&status["nodes"], items(&status["nodes"]));
+            let names = BTreeSet::from_iter(nodes.iter().map(|it| text(&it["name"])));
+            require!(names == expected, Progress, "the nodes are not {expected:?}: {listed}");
+            let stores = |node: &&Value| node["compute"] != true;
+            let wanted = nodes.iter().filter(stores).count().min(VOTERS);
+            let voters = Vec::from_iter(nodes.iter().filter(|it| machine::votes(it)));
+            let is_complete = voters.len() == wanted && voters.iter().all(stores);
+            require!(is_complete, Progress, "{wanted} storage nodes should vote: {listed}");
+            let problem = items(&status["conditions"]).iter().find(|it| it["severity"] != "info");
+            require!(
+                problem.is_none(),
+                Progress,
+                "a condition remains: {}",
+                problem.unwrap_or(&NONE)
+            );
+            Ok(())
+        })
+        .await?;
+        self.journal.count("changes of membership compared");
         Ok(())
     }
 }
 
 impl Members<'_> {
     async fn take(&self, step: Step) -> Checked {
-        let name = self.site.node_name(self.restricted);
-        let before = self.listed(name).await?;
+        let before = self.restricted.listed().await?;
         match step {
             Step::WrongToken => self.use_wrong_token().await?,
-            Step::WrongName => self.refused_start(&[("--name", "stranger".into())]).await?,
+            Step::WrongName => self.use_wrong_name().await?,
             Step::DamagedFile => self.damage_file().await?,
             Step::Duplicate => self.duplicate().await?,
             Step::Removal => return self.remove().await,
+            Step::Conversion => return self.convert().await,
             Step::MissedRotation => self.miss_rotation().await?,
             Step::ChangeOfRole => self.change_role().await?,
             Step::AbandonedJoin => self.abandon_join().await?,
+            Step::Newcomer => self.admit_newcomer().await?,
+            Step::Holders => self.hold().await?,
+            Step::CleanStop => self.stop_storage_node().await?,
+            Step::LoneRestart => self.restart_alone().await?,
         }
-        guests::start(self.site, self.restricted).await?;
-        let (now, stranger) = (self.listed(name).await?, self.listed("stranger").await?);
+        guests::start(self.site, self.restricted.index).await?;
+        let now = self.restricted.listed().await?;
         require!(now["id"] == before["id"], Truth, "{step:?} has turned {before} into {now}");
-        require!(stranger.is_null(), Truth, "{step:?} has admitted {stranger}");
         Ok(())
     }
 
-    /// The node with this name, or null.
-    async fn listed(&self, name: &str) -> Checked<Value> {
-        let all = self.site.get("list_nodes", &[]).await?;
-        Ok(items(&all).iter().find(|it| it["name"] == name).cloned().unwrap_or_default())
+    fn machine(&self, index: usize) -> Machine<'_> {
+        Machine::new(self.site, self.random, index)
     }
 
     async fn attach(&self) -> Checked {
-        let node = json!({"node": self.site.node_name(self.restricted)});
+        let node = json!({"node": self.restricted.name()});
         self.site.must("attach_volume", &[VOLUME], node).await?;
         self.connect().await.map(drop)
     }
 
     async fn open(&self) -> Checked<Connection> {
-        let target = self.site.injector.cluster.target(self.restricted);
+        let target = self.site.injector.cluster.target(self.restricted.index);
         let opened = timeout(WRITE_MAX, Connection::open(&target.endpoints[0], VOLUME)).await;
         Ok(opened.map_err(|_| Failure::Progress("a client cannot connect".to_owned()))??)
     }
@@ -168,226 +261,116 @@ impl Members<'_> {
         timeout(WRITE_MAX, exchange).await.map_err(late)?
     }
 
-    /// Stops a guest, or cuts its power.
-    async fn stop(&self, guest: usize) -> Checked {
-        let is_clean = self.world.random.one_in(2);
-        let stop = move |it: &FaultInjector| if is_clean { it.stop(guest) } else { it.kill(guest) };
-        Ok(blocking(&self.site.injector, stop).await?)
-    }
-
-    fn spawn(&self, guest: usize, changes: &[(&'static str, OsString)]) -> Checked<Daemon> {
-        self.site.record(&format!("# {} starts with {changes:?}", self.site.path(guest)));
-        let changes = Vec::from_iter(changes.iter().map(|it| (it.0, it.1.as_os_str())));
-        Ok(self.site.injector.cluster.start_guest_with(guest, &changes)?)
-    }
-
-    /// Kills a process of [`Self::spawn`]. Returns whether it had ended by itself.
-    async fn end(&self, mut daemon: Daemon) -> Checked<bool> {
-        let (has_ended, log) = blocking(&self.site.injector, move |_| {
-            let has_ended = daemon.has_ended()?;
-            if !has_ended {
-                daemon.kill()?;
-            }
-            Ok((has_ended, daemon.log()))
-        })
-        .await?;
-        self.site.journal.trace(None, &format!("# its log: {log}"));
-        require!(!log.contains("panicked"), Truth, "a node panicked: {log}");
-        Ok(has_ended)
-    }
-
-    fn dir(&self, guest: usize) -> &Path {
-        self.site.injector.cluster.dir(guest)
-    }
-
-    fn fresh_path(&self) -> PathBuf {
-        self.dir(self.restricted).with_extension(serial().to_string())
-    }
-
-    async fn copy_dir(&self) -> Checked<PathBuf> {
-        let (from, to) = (self.dir(self.restricted).to_owned(), self.fresh_path());
-        Ok(blocking(&self.site.injector, move |_| image::copy(&from, &to).map(|()| to)).await?)
-    }
-
-    fn erase(&self, guest: usize) -> Checked {
-        Ok(std::fs::remove_dir_all(self.dir(guest)).map_err(Error::io("erase a node"))?)
-    }
-
-    /// A node that has its key needs no token.
-    async fn use_wrong_token(&self) -> Checked {
-        let (path, random) = (self.fresh_path(), &self.world.random);
-        let roles = [json!({"role": "join"}), json!({"role": "restricted", "node": "stranger"})];
-        let created = self.site.must("create_token", &[], roles[random.index(2)].clone()).await?;
-        let token = [text(&created["token"]), "", "not a token"][random.index(3)];
-        std::fs::write(&path, token).map_err(Error::io("write a token"))?;
-        self.stop(self.restricted).await?;
-        let daemon = self.spawn(self.restricted, &[("--join-token-file", path.into())])?;
-        sleep(TRIAL).await;
-        self.end(daemon).await.map(drop)
-    }
-
-    async fn refused_start(&self, changes: &[(&'static str, OsString)]) -> Checked {
-        self.stop(self.restricted).await?;
-        let daemon = self.spawn(self.restricted, changes)?;
-        sleep(TRIAL).await;
-        require!(self.end(daemon).await?, Truth, "a node starts by mistake, with {changes:?}");
-        Ok(())
-    }
-
-    async fn damage_file(&self) -> Checked {
-        self.stop(self.restricted).await?;
-        let path = self.dir(self.restricted).join("restricted");
-        let intact = std::fs::read(&path).map_err(Error::io("read a file"))?;
-        let damaged = intact[..self.world.random.index(intact.len())].to_vec();
-        std::fs::write(&path, &damaged).map_err(Error::io("damage a file"))?;
-        self.refused_start(&[]).await?;
-        let found = std::fs::read(&path).unwrap_or_default();
-        require!(found == damaged, Truth, "a node has overwritten its damaged file");
-        Ok(std::fs::write(&path, intact).map_err(Error::io("restore a file"))?)
-    }
-
-    /// The second process has a copy of the data directory, or only the token.
-    async fn duplicate(&self) -> Checked {
-        let connection = self.connect().await?;
-        let dir =
-            if self.world.random.one_in(2) { self.copy_dir().await? } else { self.fresh_path() };
-        let daemon = self.spawn(self.restricted, &[("--data-dir", dir.into())])?;
-        let began = Instant::now();
-        while began.elapsed() < TRIAL {
-            self.write(&connection).await?;
-            sleep(POLL).await;
-        }
-        eventually(async || {
-            let status = self.site.call("status", &[], NONE).await?;
-            let mut causes = items(&status["conditions"]).iter().map(|it| text(&it["cause"]));
-            require!(
-                causes.any(|it| it == "duplicate-node"),
-                Progress,
-                "a duplicate is unreported"
-            );
-            Ok(())
-        })
-        .await?;
-        self.write(&connection).await?;
-        self.end(daemon).await.map(drop)
-    }
-
-    async fn remove(&self) -> Checked {
-        let (site, guest) = (self.site, self.restricted);
-        let (name, copy) = (site.node_name(guest), self.copy_dir().await?);
-        site.remove("remove_node", &[name, "force=true"]).await?;
-        if self.world.random.one_in(2) {
-            sleep(TRIAL).await;
-        }
-        // The removed node may have exited by itself.
-        let _ = blocking(&site.injector, move |it| it.kill(guest)).await;
-        let daemon = self.spawn(guest, &[])?;
-        sleep(TRIAL).await;
-        let found = self.listed(name).await?;
-        require!(found.is_null(), Truth, "a removed node has returned with its old token: {found}");
-        self.end(daemon).await?;
-        let old_token = self.fresh_path();
-        std::fs::rename(site.injector.cluster.guest_token(guest), &old_token)
-            .map_err(Error::io("keep a token"))?;
-        guests::give_token(site, guest).await?;
-        guests::start(site, guest).await?;
-        self.attach().await?;
-
-        // The old key must stay revoked, even while its successor is down.
-        self.stop(guest).await?;
-        let changes = [("--data-dir", copy.into()), ("--join-token-file", old_token.into())];
-        let daemon = self.spawn(guest, &changes)?;
-        sleep(TRIAL).await;
-        let found = self.listed(name).await?;
-        require!(found["online"] == false, Truth, "a revoked key is accepted: {found}");
-        self.end(daemon).await?;
-        guests::start(site, guest).await
-    }
-
     async fn miss_rotation(&self) -> Checked {
-        self.stop(self.restricted).await?;
-        for _ in 0..=self.world.random.index(3) {
+        self.restricted.stop().await?;
+        // After the sixth, the node must take the cluster's authority from its new token.
+        for _ in 0..[1, 2, 3, 7][self.random.index(4)] {
             self.site.must("rotate_keys", &[], NONE).await?;
         }
         // The rotation does not replace the tokens that it has outdated.
-        for guest in [self.compute, self.restricted] {
-            guests::give_token(self.site, guest).await?;
-        }
-        Ok(())
+        guests::give_token(self.site, self.compute.index).await?;
+        guests::give_token(self.site, self.restricted.index).await
     }
 
     async fn forget_compute_node(&self) -> Checked {
-        self.stop(self.compute).await?;
+        self.compute.stop().await?;
         eventually(async || {
-            let found = self.listed(self.site.node_name(self.compute)).await?;
+            let found = self.compute.listed().await?;
             require!(found.is_null(), Progress, "an idle compute node is not forgotten: {found}");
             Ok(())
         })
         .await
     }
 
-    /// Removes the storage node that has the compute node's name, if any, and lets a compute node take it.
-    async fn replace_storage_node(&self) -> Checked {
-        let (site, name) = (self.site, self.site.node_name(self.compute));
-        site.remove("remove_node", &[name, "force=true"]).await?;
-        self.erase(self.compute)?;
-        guests::give_token(site, self.compute).await?;
-        guests::start(site, self.compute).await
+    /// Removes the node that has the compute node's name, if any, and lets a new compute node take it.
+    async fn replace_compute_node(&self) -> Checked {
+        self.site.remove("remove_node", &[self.compute.name(), "force=true"]).await?;
+        self.compute.erase()?;
+        guests::give_token(self.site, self.compute.index).await?;
+        guests::start(self.site, self.compute.index).await
     }
 
     async fn change_role(&self) -> Checked {
-        let (site, name) = (self.site, self.site.node_name(self.compute));
-        match self.world.random.one_in(2) {
+        match self.random.one_in(2) {
             true => self.forget_compute_node().await?,
-            false => self.stop(self.compute).await?,
+            false => self.compute.stop().await?,
         }
-        let daemon = self.spawn(self.compute, &[("--role", "storage".into())])?;
-        let joined = eventually(async || {
-            let (node, disks) = (self.listed(name).await?, site.get("list_disks", &[]).await?);
-            let has_disk = items(&disks).iter().any(|it| it["node"] == name);
-            let is_storage = node["online"] == true && node["compute"] != true && has_disk;
-            require!(is_storage, Progress, "a compute node does not become a storage node: {node}");
-            Ok(())
-        });
-        let mut outcome = joined.await;
-        if outcome.is_ok() && self.world.random.one_in(2) {
-            outcome = self.remove_itself(name).await;
+        let daemon = self.compute.spawn(&[("--role", "storage".into())])?;
+        let mut outcome = self.compute.wait_joined(&daemon, "storage").await;
+        if outcome.is_ok() && self.random.one_in(2) {
+            outcome = self.compute.remove_through(self.compute.index).await;
         }
-        self.end(daemon).await.and(outcome)?;
-        self.replace_storage_node().await
-    }
-
-    /// A node that is asked to remove itself must answer before it exits.
-    async fn remove_itself(&self, name: &str) -> Checked {
-        // The node becomes a voter meanwhile, if the group wants one more.
-        sleep(TRIAL).await;
-        let answer = self.site.call_at(self.compute, "remove_node", &[name], NONE).await;
-        // It may have received a replica.
-        let is_clear = answer.as_ref().map_or_else(|error| error.status == 409, |_| true);
-        require!(is_clear, Truth, "a node that removes itself answers {answer:?}");
-        // The others revoke its key and the join tokens only after it has left their group.
-        sleep(TRIAL).await;
-        Ok(())
+        self.compute.end(daemon).await.and(outcome)?;
+        self.replace_compute_node().await
     }
 
     async fn abandon_join(&self) -> Checked {
-        let (site, random) = (self.site, &self.world.random);
+        let (site, random) = (self.site, self.random);
         self.forget_compute_node().await?;
-        self.erase(self.compute)?;
-        std::fs::create_dir(self.dir(self.compute)).map_err(Error::io("create a directory"))?;
-        let daemon = self.spawn(self.compute, &[("--role", "storage".into())])?;
+        self.compute.erase()?;
+        std::fs::create_dir(self.compute.dir()).map_err(Error::io("create a directory"))?;
+        let daemon = self.compute.spawn(&[("--role", "storage".into())])?;
         let range_ms = 4 << random.index(9);
         sleep(Duration::from_millis(random.within(range_ms / 2..range_ms))).await;
-        self.end(daemon).await?;
+        self.compute.end(daemon).await?;
         // Its last request may still be committed.
         sleep(TRIAL).await;
-        if random.one_in(2) && self.listed(site.node_name(self.compute)).await?.is_null() {
+        if random.one_in(2) && self.compute.listed().await?.is_null() {
             // Nothing can remove a node that is not listed, so it must leave no trace.
             sleep(ABANDONED).await;
             blocking(&site.injector, FaultInjector::heal).await?;
             site.wait_healthy().await?;
             site.must("rotate_keys", &[], NONE).await?;
         }
-        self.replace_storage_node().await
+        self.replace_compute_node().await
+    }
+
+    async fn admit_newcomer(&self) -> Checked {
+        let name = self.compute.name();
+        let early = self.site.call("forget_node", &[name], NONE).await;
+        require!(early.is_err(), Truth, "the running node {name} was forgotten");
+        self.compute.stop().await?;
+        self.site.remove("forget_node", &[name]).await?;
+        self.compute.erase()?;
+        Box::pin(self.compute.come_and_go()).await?;
+        self.replace_compute_node().await
+    }
+
+    /// The node must hand its leadership and its engine over first.
+    async fn stop_storage_node(&self) -> Checked {
+        let site = self.site;
+        let name = match self.random.one_in(2) {
+            true => site.get("status", &[]).await?["cluster"]["leader"].take(),
+            false => site.get("show_volume", &[VOLUME]).await?["attached"]["node"].take(),
+        };
+        let node = (0..site.nodes()).find(|it| name == site.node_name(*it)).unwrap_or(0);
+        self.machine(node).stop_cleanly().await?;
+        let stopped = Instant::now();
+        site.turn.set(node + 1);
+        site.must("set_duty", &[site.node_name(0)], json!({"duty": "full"})).await?;
+        let changed = stopped.elapsed();
+        self.connect().await?;
+        let took = [changed, stopped.elapsed()];
+        let is_prompt = took.iter().zip(AFTER_STOP_MAX).all(|(took, max)| *took <= max);
+        require!(
+            is_prompt || !is_simulated(),
+            Truth,
+            "after a clean stop of {name}, a change and a write take {took:?}"
+        );
+        site.journal.count("clean stops without an election or a failover");
+        Ok(())
+    }
+
+    async fn restart_alone(&self) -> Checked {
+        for node in 0..self.site.nodes() {
+            blocking(&self.site.injector, move |it| it.kill(node)).await?;
+        }
+        let alone = self.machine(self.random.index(self.site.nodes()));
+        let daemon = alone.spawn(&[("--zone", "new".into())])?;
+        let outcome =
+            alone.check_starting(starting::Stuck::Member, "majority", || daemon.log()).await;
+        alone.terminate(daemon).await.and(outcome)?;
+        self.site.journal.count("restarts without a quorum");
+        Ok(blocking(&self.site.injector, FaultInjector::heal).await?)
     }
 }
