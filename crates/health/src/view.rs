@@ -87,7 +87,7 @@ impl ClusterView {
             id: self.meta.cluster.map(|id| id.to_string()),
             leader: self.meta.leader.map(|node| self.name(node)),
             term: self.meta.term,
-            stale: self.evidence.stale.clone().or(blind_spot),
+            stale: self.evidence.why_outdated().or(blind_spot),
         }
     }
 

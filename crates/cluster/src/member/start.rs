@@ -72,15 +72,19 @@ impl Controller for StartLog {
 }
 
 impl Cluster {
-    /// Appends to `text` what keeps this node from finishing its start, if anything does.
-    pub fn with_start_obstacle(&self, text: String) -> String {
+    /// What keeps this node from finishing its start, if anything does.
+    pub fn start_obstacle(&self) -> Option<String> {
         let own = self.start.obstacle.lock().clone();
-        let obstacle = match self.start.stage() {
+        match self.start.stage() {
             Stage::Up | Stage::Formatting => None,
             Stage::Enrolling => own,
             Stage::Joining | Stage::Registering | Stage::Securing => self.meta.obstacle().or(own),
-        };
-        match obstacle {
+        }
+    }
+
+    /// Appends the [obstacle](Self::start_obstacle) to `text`, if there is one.
+    pub fn with_start_obstacle(&self, text: String) -> String {
+        match self.start_obstacle() {
             Some(obstacle) => format!("{text}: {obstacle}"),
             None => text,
         }

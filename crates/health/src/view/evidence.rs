@@ -59,9 +59,8 @@ impl ClusterView {
         Evidence {
             now_ms: now_ms(),
             me: self.me.id,
-            stale: stale_reason(&self.meta)
-                .or_else(|| self.minority())
-                .map(|it| context.cluster.with_start_obstacle(it)),
+            stale: stale_reason(&self.meta).or_else(|| self.minority()),
+            start_obstacle: context.cluster.start_obstacle(),
             is_store_hung: self.is_store_hung(&context.cluster),
             has_store_failed: self.meta.failed.is_some() && self.has_other_voters(),
             nodes: nodes.map(|node| (node.id, self.node_evidence(node))).chain(silent).collect(),

@@ -157,8 +157,8 @@ async fn measure(
         }
     }
     // An election that has ended during the probe was not a loss of the quorum.
-    let stale = stale_reason(&cluster.meta.status()).map(|it| cluster.with_start_obstacle(it));
-    evidence.stale = evidence.stale.take().and(stale);
+    evidence.stale = evidence.stale.take().and(stale_reason(&cluster.meta.status()));
+    evidence.start_obstacle = cluster.start_obstacle();
     let catalogue = cluster.catalogue();
     for (node, sample) in loads {
         if let Ok(sample) = sample {

@@ -46,7 +46,7 @@ impl ClusterHealth {
             offline_nodes: offline.map(|node| node.name).collect(),
             disk_count: catalogue.drives().count() as u64,
             failed_disks: failed.map(|it| it.subject.name.clone()).collect(),
-            stale: evidence.stale,
+            stale: evidence.why_outdated(),
             conditions: conditions.listed(),
             condition_count: conditions.iter().count() as u64,
         };

@@ -69,36 +69,44 @@ pub(super) fn nodes(report: &mut Report<'_>) {
     }
     paths::links(report);
     partitions(report, is_running);
-    if !has_quorum {
+    let has_voters = voters().next().is_some();
+    if !has_quorum && has_voters {
         let has_fault = |id: &NodeId| evidence.nodes[id].metadata_fault.is_some();
-        let (summary, remedy) = match voters().next().is_none() {
-            false if voters().any(|id| has_fault(&id)) => (
-                NO_QUORUM,
+        let remedy = match voters().any(|id| has_fault(&id)) {
+            true => {
                 "Repair the data directories of the voters with a metadata fault, or free space for \
                  them, and do not restart those nodes before. Start any voters that are down. Attached \
                  volumes keep serving while they have a quorum of replicas. If a majority of the voters is \
-                 permanently lost, see `holdfast cluster recover --help`.",
-            ),
-            true => (
-                "This node is still starting, and is not part of a cluster yet.",
-                "Remove the obstacle that the reason names. The node keeps trying to join.",
-            ),
-            false => (
-                NO_QUORUM,
+                 permanently lost, see `holdfast cluster recover --help`."
+            }
+            false => {
                 "Restart or reconnect voters until a majority of them is running. Attached volumes \
                  keep serving while they have a quorum of replicas. If the voters are permanently \
-                 lost, see `holdfast cluster recover --help`.",
-            ),
+                 lost, see `holdfast cluster recover --help`."
+            }
         };
         let voter_count = voters().count();
-        let (severity, summary) = (Severity::Critical, summary.to_owned());
+        let (severity, summary) = (Severity::Critical, NO_QUORUM.to_owned());
         let draft = Draft::new(Cause::MetadataQuorum, severity, Component::Cluster, summary)
             .category("this node has no working metadata group")
             .fact("voters running", format!("{} of {voter_count}", voter_count - lost.len()))
-            .optional_fact("reason", evidence.stale.as_ref())
+            .optional_fact("reason", evidence.why_outdated())
             .remedy(remedy);
         report.add(draft);
+    } else if !has_quorum || evidence.start_obstacle.is_some() {
+        report.add(unfinished_start(evidence, has_voters));
     }
+}
+
+fn unfinished_start(evidence: &Evidence, has_voters: bool) -> Draft {
+    let summary = match has_voters {
+        true => "This node is still starting, so it refuses changes.",
+        false => "This node is still starting, and is not part of a cluster yet.",
+    };
+    Draft::new(Cause::MetadataQuorum, Severity::Critical, Component::Cluster, summary.to_owned())
+        .category("this node has not finished starting")
+        .optional_fact("reason", evidence.why_outdated())
+        .remedy("Remove the obstacle that the reason names. The node keeps trying to join.")
 }
 
 fn down_node_remedy(evidence: &Evidence, node: NodeId) -> String {

@@ -36,6 +36,8 @@ pub(crate) struct Evidence {
     pub(crate) me: NodeId,
     /// Why that node has no working metadata group.
     pub(crate) stale: Option<String>,
+    /// What keeps that node from finishing its start. It may know a leader nevertheless.
+    pub(crate) start_obstacle: Option<String>,
     /// Whether that node's metadata store hangs, while other voters can change the catalogue.
     pub(crate) is_store_hung: bool,
     /// Whether it is full or has failed instead.
@@ -223,6 +225,13 @@ impl StripeEvidence {
 }
 
 impl Evidence {
+    /// Why the reporting node refuses changes, and its catalogue may be out of date.
+    pub(crate) fn why_outdated(&self) -> Option<String> {
+        let Some(obstacle) = &self.start_obstacle else { return self.stale.clone() };
+        let state = self.stale.as_deref().unwrap_or("this node is still starting");
+        Some(format!("{state}: {obstacle}"))
+    }
+
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.down.is_none())
     }

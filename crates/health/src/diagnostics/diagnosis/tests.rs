@@ -343,6 +343,21 @@ fn a_backlog_blames_the_network_only_if_the_receiver_has_time() {
 }
 
 #[test]
+fn a_stuck_start_is_reported_whether_or_not_the_node_knows_a_leader() {
+    for (stale, summary) in [(None, "still starting"), (Some("no leader".to_owned()), "no quorum")]
+    {
+        let evidence =
+            Evidence { stale, start_obstacle: Some("a firewall".to_owned()), ..healthy() };
+        let finding = &assert_problems(&evidence, &[(MetadataQuorum, "")]).findings[0];
+        assert!(finding.summary.contains(summary), "{finding:#?}");
+        assert!(
+            finding.evidence.iter().any(|it| it.value.ends_with(": a firewall")),
+            "{finding:#?}"
+        );
+    }
+}
+
+#[test]
 fn a_silent_node_is_down_unless_another_node_reaches_it() {
     let mut evidence = healthy();
     silence(&mut evidence, 3);

@@ -97,6 +97,7 @@ const FAULTS: &[(Change, Change)] = &[
     (|it| super::paths::fail(it, 2, 3, true).is_lasting = true, |it| node2(it).path_faults.clear()),
     (|it| (node2(it).is_tie_breaker, disk2(it).replicas) = (true, 1), |it| disk2(it).replicas = 0),
     (|it| it.stale = text(), |it| it.stale = None),
+    (|it| it.start_obstacle = text(), |it| it.start_obstacle = None),
     (
         |it| node2(it).vitals = Some(Vitals { seeds: vec!["a".into(), "b".into()], ..Vitals::default() }),
         |it| it.omitted_nodes = 1,
