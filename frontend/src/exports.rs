@@ -37,20 +37,20 @@ pub trait Exports: Send + Sync {
     }
 
     /// Checks whether this NBD client may query the export `name`. The error is a human-readable
-    /// reason. This check comes first, so a refusal does not reveal whether the export exists.
+    /// reason. This check precedes the lookup, so a refusal does not reveal whether the export exists.
     fn permit(&self, name: &str) -> Result<(), ClientRefusal> {
         let _ = name;
         Ok(())
     }
 
-    /// Returns whether the export might exist although this server does not know it yet. If so, the
-    /// caller must await [`Self::refresh`] first.
+    /// Returns whether the export, or this client's permission, might exist although this server does
+    /// not know it yet. If so, the caller must await [`Self::refresh`] before [`Self::permit`].
     fn may_be_stale(&self, name: &str) -> bool {
         let _ = name;
         false
     }
 
-    /// Resolves once [`Self::may_be_stale`] is false for this name.
+    /// Resolves once the cause of [`Self::may_be_stale`] has passed. The caller then asks again.
     fn refresh<'a>(&'a self, name: &'a str) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
         let _ = name;
         Box::pin(std::future::ready(()))

@@ -39,8 +39,8 @@ impl AccessControl for LocalApi {
         ""
     }
 
-    fn identify(&self, _: RequestOrigin, _: Option<&str>) -> ApiResult<Caller> {
-        Ok(Caller::admin("anybody"))
+    fn identify(&self, _: RequestOrigin, _: Option<&str>) -> ServiceFuture<'_, Caller> {
+        Box::pin(async { Ok(Caller::admin("anybody")) })
     }
 
     fn offers(&self, operation: &str) -> ApiResult<()> {

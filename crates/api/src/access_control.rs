@@ -95,8 +95,12 @@ pub trait AccessControl: Send + Sync + 'static {
     /// Authenticates a request.
     ///
     /// # Errors
-    /// The token is missing or invalid, or the address is rate limited.
-    fn identify(&self, origin: RequestOrigin, token: Option<&str>) -> Result<Caller, ErrorBody>;
+    /// The token is missing or invalid or cannot be checked, or the address is rate limited.
+    fn identify<'a>(
+        &'a self,
+        origin: RequestOrigin,
+        token: Option<&'a str>,
+    ) -> ServiceFuture<'a, Caller>;
 
     /// Checks that this kind of node has the operation with this id.
     ///

@@ -13,6 +13,7 @@ pub mod key_holders;
 pub mod key_rotation;
 pub(crate) mod lost_keys;
 pub mod restricted;
+mod shared_barrier;
 pub mod volume_keys;
 pub mod wrapping_keys;
 
@@ -34,12 +35,13 @@ use holdfast_io::crashsafe;
 use holdfast_keys::Keyring;
 use holdfast_link::gate::PeerGate;
 use holdfast_local::{Config, DataDir, NodeError, SecurityConfig, data_dir::restore_file};
-use holdfast_meta::{BootstrapMode, Catalogue, NodeSpec};
+use holdfast_meta::{BootstrapMode, NodeSpec};
 use holdfast_trust::{
     FAILURES_MAX, FAILURES_SPAN_S, Grant, KeyStore, Token, TokenRateLimiter, TrustError, now_s,
 };
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
+use shared_barrier::SharedBarrier;
 use std::{
     collections::BTreeMap,
     io,
@@ -69,6 +71,7 @@ pub struct Security {
     checked_keys: CheckedKeys,
     last_key_check: Mutex<lost_keys::LastCheck>,
     tries: Mutex<TokenRateLimiter>,
+    barrier: SharedBarrier,
     file: PathBuf,
     /// The last key store that is known not to need saving. The lock serialises changes.
     stored: tokio::sync::Mutex<Option<KeyStore>>,
@@ -83,7 +86,16 @@ pub enum TokenRejection {
         "too many tries: {FAILURES_MAX} tokens from this address were rejected; wait {FAILURES_SPAN_S} s"
     )]
     RateLimited,
+    #[error(transparent)]
+    Unconfirmed(#[from] GrantsUnconfirmed),
 }
+
+/// The local catalogue does not accept a credential, but may be older than the credential.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "this node cannot check the credential, because the metadata group does not answer; try again, or use another node"
+)]
+pub struct GrantsUnconfirmed;
 
 /// The key store in a data directory, or a new one.
 pub fn load(data: &DataDir) -> Result<KeyStore, NodeError> {
@@ -152,6 +164,7 @@ impl Security {
             checked_keys: CheckedKeys::default(),
             last_key_check: Mutex::default(),
             tries: Mutex::default(),
+            barrier: SharedBarrier::default(),
             file: data.join(FILE),
             // A joining node's new key counts as unsaved, so that it is persisted before it is
             // enrolled.
@@ -194,20 +207,38 @@ impl Security {
         }
     }
 
+    /// Waits until the catalogue has every grant that was made before the call. A node may call a
+    /// credential invalid only after this has succeeded. It is cheap enough for anonymous callers.
+    pub async fn refresh_grants(&self) -> Result<(), GrantsUnconfirmed> {
+        let barrier = async { Box::pin(self.cluster.meta.read_barrier(BARRIER_MAX)).await.is_ok() };
+        self.barrier.pass(barrier).await.then_some(()).ok_or(GrantsUnconfirmed)
+    }
+
     /// Validates a token and returns its name and grant. Failures are rate limited by address.
-    pub fn authenticate_token(
+    pub async fn authenticate_token(
         &self,
-        catalogue: &Catalogue,
         token: Result<Token, TrustError>,
         from: IpAddr,
     ) -> Result<(String, Grant), TokenRejection> {
-        let reached_s = self.cluster.clock.read().reached_s();
-        let found = token.and_then(|token| catalogue.grants().of_token(&token, reached_s));
-        let good = found.as_ref().ok().map(|(_, grant)| grant.proof);
-        if !self.tries.lock().count(from, good, now_s()) {
+        let look_up = || -> Result<(String, Grant), TrustError> {
+            let (token, catalogue) =
+                (token.as_ref().map_err(Clone::clone)?, self.cluster.catalogue());
+            let reached_s = self.cluster.clock.read().reached_s();
+            let (name, grant) = catalogue.grants().of_token(token, reached_s)?;
+            Ok((name.to_owned(), grant.clone()))
+        };
+        let found = look_up();
+        // A failure counts before the wait, which would otherwise reveal it for free.
+        if !self.tries.lock().count(from, found.as_ref().ok().map(|it| it.1.proof), now_s()) {
             return Err(TokenRejection::RateLimited);
         }
-        found.map(|(name, grant)| (name.to_owned(), grant.clone())).map_err(TokenRejection::Bad)
+        if found.is_ok() || token.is_err() {
+            return found.map_err(TokenRejection::Bad);
+        }
+        self.refresh_grants().await?;
+        let (name, grant) = look_up().map_err(TokenRejection::Bad)?;
+        self.tries.lock().forgive(from, grant.proof);
+        Ok((name, grant))
     }
 }
 

@@ -9,7 +9,10 @@ use crate::{
     exports, unavailability,
 };
 use holdfast_api::AuditEvent;
-use holdfast_cluster::{name_of, security::clients::ClientCertificate};
+use holdfast_cluster::{
+    name_of,
+    security::{GrantsUnconfirmed, clients::ClientCertificate},
+};
 use holdfast_frontend::{ClientRefusal, Export, Exports};
 use holdfast_io::net::{Address, Stream};
 use holdfast_link::handshakes::{HandshakeSlot, HandshakeTicket};
@@ -93,6 +96,8 @@ pub(crate) struct Admission {
 struct AdmissionState {
     /// The last export name that required a catalogue refresh, and whether the refresh succeeded.
     refreshed: Option<(String, bool)>,
+    /// The outcome of the one refresh that a certificate without a grant gets.
+    grants: Option<Result<(), GrantsUnconfirmed>>,
     /// The export that was asked for last, and the answer.
     answer: Option<(String, Result<Export, ClientRefusal>)>,
     pass: Option<AdmissionPermit>,
@@ -166,6 +171,23 @@ impl Admission {
         let now_s = self.context.cluster.clock.read().reached_s();
         let only_reads = |volume| certificate.only_reads(catalogue.grants(), volume, now_s);
         only_reads(volume).or_else(|_| only_reads(source))
+    }
+
+    fn lacks_grant(&self) -> bool {
+        let cluster = &self.context.cluster;
+        self.certificate.get().is_some_and(|it| {
+            it.lacks_grant(cluster.catalogue().grants(), cluster.clock.read().reached_s())
+        })
+    }
+
+    /// Checks that this client's certificate covers the export `name`.
+    fn check_access(&self, name: &str) -> Result<(), TrustError> {
+        if name.is_empty() && !self.list().is_empty() {
+            return Ok(());
+        }
+        let catalogue = self.context.cluster.catalogue();
+        let volume = ExportSelector::parse(name).and_then(|asked| catalogue.by_name(&asked.name));
+        self.only_reads(&catalogue, volume.map(|it| it.id)).map(drop)
     }
 
     async fn evaluate(&self, export: &Export) -> Result<(Export, AdmissionPermit), Refusal> {
@@ -310,26 +332,36 @@ impl Exports for Admission {
     }
 
     fn permit(&self, name: &str) -> Result<(), ClientRefusal> {
-        if name.is_empty() && !self.list().is_empty() {
-            return Ok(());
-        }
-        let catalogue = self.context.cluster.catalogue();
-        let volume = ExportSelector::parse(name).and_then(|asked| catalogue.by_name(&asked.name));
-        let Err(error) = self.only_reads(&catalogue, volume.map(|it| it.id)) else { return Ok(()) };
-        let (event, reason) =
-            (self.audit_event(format!("open volume {name}")), String::from(error));
+        let Err(error) = self.check_access(name) else { return Ok(()) };
+        let refresh = self.decided.lock().grants;
+        let reason = match refresh {
+            Some(Err(unconfirmed)) if self.lacks_grant() => unconfirmed.to_string(),
+            _ => String::from(error),
+        };
+        let event = self.audit_event(format!("open volume {name}"));
         self.context.security.audit.refused(event, &reason);
         Err(ClientRefusal(reason))
     }
 
     fn may_be_stale(&self, name: &str) -> bool {
+        if self.lacks_grant() {
+            return self.decided.lock().grants.is_none();
+        }
         let Some(asked) = ExportSelector::parse(name) else { return false };
         asked.look_up(&self.context.cluster.catalogue()) == ExportLookup::AttachmentUnknown
             && self.refreshed(name).is_none()
+            // A wait would reveal to a client without access whether the volume exists.
+            && self.check_access(name).is_ok()
     }
 
     fn refresh<'a>(&'a self, name: &'a str) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
         Box::pin(async move {
+            // Such a client keeps its handshake slot, which limits how many of them can wait.
+            if self.lacks_grant() {
+                let outcome = self.context.security.refresh_grants().await;
+                self.decided.lock().grants = Some(outcome);
+                return;
+            }
             let Some(asked) = ExportSelector::parse(name) else { return };
             let _aside = self.ticket.suspend_handshake();
             let is_certain = self.sync_catalogue(&asked).await;

@@ -28,16 +28,21 @@ struct AddressAttempts {
     good: Vec<Fingerprint>,
 }
 
+impl AddressAttempts {
+    fn remember(&mut self, token: Fingerprint) {
+        if !self.good.contains(&token) {
+            self.good.insert(0, token);
+            self.good.truncate(GOOD_MAX);
+        }
+    }
+}
+
 impl TokenRateLimiter {
     /// Records an attempt. `good` is the token's fingerprint if it is valid. Returns false if the
     /// address is rate-limited, in which case the caller must not reveal whether the token was
     /// valid.
     pub fn count(&mut self, from: IpAddr, good: Option<Fingerprint>, now_s: u64) -> bool {
-        let from = match from.to_canonical() {
-            // Track IPv6 by /64 prefix, because one host can use all of its addresses.
-            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
-            ip => ip,
-        };
+        let from = tracked(from);
         if self.0.len() >= ADDRESSES_MAX
             && !self.0.contains_key(&from)
             && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, known)| known.seen_s)
@@ -52,12 +57,25 @@ impl TokenRateLimiter {
         match good {
             Some(token) if known.good.contains(&token) => {}
             _ if known.failed >= FAILURES_MAX => return false,
-            Some(token) => {
-                known.good.insert(0, token);
-                known.good.truncate(GOOD_MAX);
-            }
+            Some(token) => known.remember(token),
             None => known.failed += 1,
         }
         true
+    }
+
+    /// Takes back a counted failure, because its token has turned out to be valid.
+    pub fn forgive(&mut self, from: IpAddr, token: Fingerprint) {
+        if let Some(known) = self.0.get_mut(&tracked(from)) {
+            known.failed = known.failed.saturating_sub(1);
+            known.remember(token);
+        }
+    }
+}
+
+/// IPv6 is tracked by /64 prefix, because one host can use all of its addresses.
+fn tracked(from: IpAddr) -> IpAddr {
+    match from.to_canonical() {
+        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+        ip => ip,
     }
 }

@@ -270,6 +270,9 @@ impl Handshake {
         out: &mut Vec<u8>,
     ) -> HandshakeStep {
         if let Some(name) = named(option, data) {
+            if exports.may_be_stale(name) {
+                return HandshakeStep::Undecided(ExportQuery::Refresh(name.to_owned()));
+            }
             if let Err(ClientRefusal(reason)) = exports.permit(name) {
                 match option {
                     option::EXPORT_NAME => {
@@ -280,9 +283,6 @@ impl Handshake {
                 }
                 refuse(out, option, reply::ERR_POLICY, &reason);
                 return HandshakeStep::Again;
-            }
-            if exports.may_be_stale(name) {
-                return HandshakeStep::Undecided(ExportQuery::Refresh(name.to_owned()));
             }
         }
         let takes_no_data =

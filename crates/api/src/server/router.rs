@@ -159,6 +159,7 @@ async fn handle(
     }
     let caller = service
         .identify(origin, bearer(&head.headers))
+        .await
         .inspect_err(|error| refused("anybody", error))?;
     authorize(&caller, &anonymous).inspect_err(|error| refused(&caller.name, error))?;
     connection.mark_authenticated()?;

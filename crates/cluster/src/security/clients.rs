@@ -29,6 +29,11 @@ impl ClientCertificate {
         Ok((name, &grant.right))
     }
 
+    /// Whether the client has presented a key that `grants` do not accept, but newer ones might.
+    pub fn lacks_grant(&self, grants: &Grants, now_s: u64) -> bool {
+        self.0.is_ok() && self.grant(grants, now_s).is_err()
+    }
+
     /// The client's name for the audit log.
     pub fn owner(&self, grants: &Grants, now_s: u64) -> String {
         self.grant(grants, now_s)

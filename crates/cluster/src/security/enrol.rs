@@ -14,7 +14,7 @@ use holdfast_api::AuditEvent;
 use holdfast_io::text;
 use holdfast_link::gate::admission::{AdmissionReply, Applicant};
 use holdfast_local::{NodeError, SecurityConfig, UnreadableToken};
-use holdfast_meta::{Catalogue, Command, ComputeChange, NodeSpec, ProposeError, SecurityChange};
+use holdfast_meta::{Command, ComputeChange, NodeSpec, ProposeError, SecurityChange};
 use holdfast_trust::{Fingerprint, KeyStore, Right, Token};
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
@@ -222,11 +222,9 @@ pub async fn answer(
     }
 }
 
-/// Checks an application without asking another node, and audits a final refusal. Returns the audit
-/// event for the enrolment.
-fn check_applicant(
+/// Checks an application, and audits a final refusal. Returns the audit event for the enrolment.
+async fn check_applicant(
     security: &Security,
-    catalogue: &Catalogue,
     (key, from): (Fingerprint, SocketAddr),
     Applicant { token, cluster, node, name, address, .. }: Applicant,
 ) -> Result<AuditEvent, AdmissionReply> {
@@ -237,16 +235,19 @@ fn check_applicant(
         security.audit.refused(event(who), &cause);
         Err(AdmissionReply::No(cause))
     };
-    if catalogue.trust_store().version() < security.gate.key_store().trust_store().version() {
+    if security.cluster.catalogue().trust_store().version()
+        < security.gate.key_store().trust_store().version()
+    {
         return Err(AdmissionReply::Later("this node has not read the catalogue yet".to_owned()));
     }
-    let (who, grant) = match security.authenticate_token(catalogue, Ok(token), from.ip()) {
+    let (who, grant) = match security.authenticate_token(Ok(token), from.ip()).await {
         Ok((name, grant)) => (format!("token {name}"), grant),
-        Err(limited @ TokenRejection::RateLimited) => {
-            return Err(AdmissionReply::Later(limited.to_string()));
+        Err(passing @ (TokenRejection::RateLimited | TokenRejection::Unconfirmed(_))) => {
+            return Err(AdmissionReply::Later(passing.to_string()));
         }
-        Err(bad) => return no("anybody", bad.to_string()),
+        Err(bad @ TokenRejection::Bad(_)) => return no("anybody", bad.to_string()),
     };
+    let catalogue = security.cluster.catalogue();
     if grant.right != Right::Join {
         let remedy = "create a join token with `holdfast token create`";
         return no(&who, format!("{who} does not have the role join; {remedy}"));
@@ -285,8 +286,8 @@ async fn admit(
     applicant: Applicant,
     from: SocketAddr,
 ) -> Result<(), AdmissionReply> {
+    let event = check_applicant(security, (key, from), applicant.clone()).await?;
     let catalogue = security.cluster.catalogue();
-    let event = check_applicant(security, &catalogue, (key, from), applicant.clone())?;
     let Applicant { node, name, address, is_compute, .. } = applicant;
     if let Some(old) = catalogue.node_by_name(&name).filter(|it| it.is_restricted()) {
         let presence = security.cluster.meta.presence(REPORT_MAX).await;

@@ -28,17 +28,9 @@ use tokio::time::timeout;
 /// How long a request waits for all nodes to have new keys. The rotation continues afterwards.
 const RENEW_MAX: Duration = Duration::from_secs(60);
 
-impl AccessControl for ApiService {
-    fn tls(&self) -> Option<Arc<ServerConfig>> {
-        self.context.security.gate.server_config().ok()
-    }
-
-    fn advertised(&self) -> &str {
-        &self.cluster.me.api
-    }
-
-    fn identify(&self, origin: RequestOrigin, token: Option<&str>) -> ApiResult<Caller> {
-        let (security, catalogue) = (&self.context.security, self.cluster.catalogue());
+impl ApiService {
+    async fn authenticate(&self, origin: RequestOrigin, token: Option<&str>) -> ApiResult<Caller> {
+        let security = &self.context.security;
         let authenticated = match (origin, token) {
             (RequestOrigin::Socket(Some(uid)), _) => {
                 return Ok(Caller::admin(format!("uid {uid}")));
@@ -47,10 +39,10 @@ impl AccessControl for ApiService {
             _ if !security.gate.is_secure() => return Ok(Caller::admin("anybody")),
             (RequestOrigin::Tls(from), Some(token)) => {
                 // A node without the catalogue would call every token unknown.
-                if catalogue.node(self.cluster.me.id).is_none() {
+                if self.cluster.catalogue().node(self.cluster.me.id).is_none() {
                     self.readiness.check(Needs::Catalogue)?;
                 }
-                security.authenticate_token(&catalogue, token.parse(), from.ip())
+                security.authenticate_token(token.parse(), from.ip()).await
             }
             _ => {
                 let message = "this cluster is secure: a request needs TLS and a token";
@@ -63,15 +55,34 @@ impl AccessControl for ApiService {
             let code = match rejection {
                 TokenRejection::Bad(_) => ErrorCode::Unauthorized,
                 TokenRejection::RateLimited => ErrorCode::TooManyTries,
+                TokenRejection::Unconfirmed(_) => ErrorCode::Unavailable,
             };
             ErrorBody::new(code, rejection.to_string(), "")
         })?;
         let volume = match grant.right {
-            Right::User(volume) => grants::volume_name(&catalogue, volume),
+            Right::User(volume) => grants::volume_name(&self.cluster.catalogue(), volume),
             _ => None,
         };
         let role = grants::role(&grant.right).unwrap_or(Role::Join);
         Ok(Caller { name: format!("token {name}"), role, volume })
+    }
+}
+
+impl AccessControl for ApiService {
+    fn tls(&self) -> Option<Arc<ServerConfig>> {
+        self.context.security.gate.server_config().ok()
+    }
+
+    fn advertised(&self) -> &str {
+        &self.cluster.me.api
+    }
+
+    fn identify<'a>(
+        &'a self,
+        origin: RequestOrigin,
+        token: Option<&'a str>,
+    ) -> ServiceFuture<'a, Caller> {
+        Box::pin(self.authenticate(origin, token))
     }
 
     fn wait_for_start(&self, needs: Needs) -> ServiceFuture<'_, ()> {

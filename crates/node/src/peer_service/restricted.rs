@@ -9,7 +9,7 @@ use holdfast_api::{
 use holdfast_cluster::{
     Cluster,
     peer::{
-        restricted::{PROBE_BYTES, Process, ProcessId, Reply, Request, Standing},
+        restricted::{Needs, PROBE_BYTES, Process, ProcessId, Reply, Request, Standing},
         splice,
     },
     restricted_processes::Verdict,
@@ -54,7 +54,14 @@ pub(super) async fn serve(
             let error = ErrorBody::starting("is fetching the current metadata", "");
             return send(&mut stream, &Reply::Refused(error)).await;
         }
-        let (catalogue, now_s) = (cluster.catalogue(), cluster.clock.read().reached_s());
+        let now_s = cluster.clock.read().reached_s();
+        let has_unknown_token = matches!(request.needs(), Needs::Token(..))
+            && authorize(&cluster.catalogue(), key, request.needs(), now_s).is_err();
+        if has_unknown_token && let Err(error) = security.refresh_grants().await {
+            let error = ErrorBody::new(ErrorCode::Unavailable, error.to_string(), "");
+            return send(&mut stream, &Reply::Refused(error)).await;
+        }
+        let catalogue = cluster.catalogue();
         let permit = match authorize(&catalogue, key, request.needs(), now_s) {
             Ok(permit) => permit,
             Err(error) => {

@@ -82,3 +82,13 @@ fn repeated_failures_block_an_address_except_for_its_known_tokens() {
     assert!(count("fd00::1", Some(1), NOW) && count("fd01::1", Some(2), NOW));
     assert!(count("fd00::1", Some(2), NOW + FAILURES_SPAN_S));
 }
+
+#[test]
+fn a_token_that_turns_out_valid_costs_no_try() {
+    let (mut tries, from) = (TokenRateLimiter::default(), "fd00::1".parse().unwrap());
+    let token = Fingerprint([1; 32]);
+    assert!((0..FAILURES_MAX).all(|_| tries.count(from, None, NOW)));
+    tries.forgive(from, token);
+    assert!(tries.count(from, None, NOW) && !tries.count(from, None, NOW));
+    assert!(tries.count(from, Some(token), NOW));
+}

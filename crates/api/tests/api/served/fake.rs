@@ -3,7 +3,8 @@
 
 use super::Daemon;
 use holdfast_api::{
-    AccessControl, AuditEvent, Caller, GuardFuture, RequestOrigin, ServerConfig, types::*,
+    AccessControl, AuditEvent, Caller, GuardFuture, RequestOrigin, ServerConfig, ServiceFuture,
+    types::*,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -140,11 +141,11 @@ impl AccessControl for Daemon {
         "node1.example:10829"
     }
 
-    fn identify(&self, _: RequestOrigin, token: Option<&str>) -> Result<Caller, ErrorBody> {
+    fn identify(&self, _: RequestOrigin, token: Option<&str>) -> ServiceFuture<'_, Caller> {
         let name = token.unwrap_or("admin").to_owned();
         let role = serde_json::from_value(name.clone().into());
-        let role = role.map_err(|_| ErrorBody::new(ErrorCode::Unauthorized, "no role", ""))?;
-        Ok(Caller { name, role, volume: Some("mine".to_owned()) })
+        let role = role.map_err(|_| ErrorBody::new(ErrorCode::Unauthorized, "no role", ""));
+        Box::pin(async { Ok(Caller { name, role: role?, volume: Some("mine".to_owned()) }) })
     }
 
     fn audit_refusal(&self, _: AuditEvent, _: &str) {}
