@@ -1,13 +1,15 @@
 //! Random operations on small, unequal disks. Whatever the trash or the bucket holds must stay
 //! recoverable unless a real demand explains its loss, and a refused operation must cost nothing.
 //!
-//! One step runs at a time, so that each loss has few possible causes.
+//! One step runs at a time, so that each loss has few possible causes. The event begins with [`plenty`].
 
 mod client;
 mod contents;
 mod ending;
 mod ledger;
 mod losses;
+mod plenty;
+mod pressure;
 mod snapshots;
 mod steps;
 
@@ -20,7 +22,7 @@ use crate::chaos::injector::blocking;
 use contents::Contents;
 use losses::Need;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Instant;
 
@@ -37,7 +39,7 @@ struct Kept {
     contents: Contents,
     /// The earliest time at which it may expire.
     expires: Option<Instant>,
-    /// The whole copies that it had when it was deleted, less the replicas that have given way since.
+    /// The whole copies that it had when it was deleted, less those that have given way or been away since.
     copies: usize,
     /// The nodes that were known to have all of its data when it was deleted, and have not given it up.
     holders: BTreeSet<usize>,
@@ -73,11 +75,16 @@ struct Scarcity<'a> {
     before: Inventory,
     disks: Value,
     away: Option<usize>,
+    /// The snapshots that stay, by the id of their volume. They are deleted after its purge.
+    pins: BTreeMap<String, String>,
+    /// A disk may have missed a claim while its node was away, and a reserved volume has existed since.
+    may_lack_reserves: bool,
     /// The lines of the nodes' logs whose losses have been judged.
     judged: BTreeSet<String>,
 }
 
 pub(super) async fn run(world: &World<'_>) -> Checked {
+    Box::pin(plenty::run(world)).await?;
     let (site, random) = (&world.sites[0], &world.random);
     let least_mib = random.within(CAPACITY_MIB);
     let capacities = [(); NODES].map(|()| least_mib + random.weighted(&[(3, 0), (1, 8), (1, 48)]));
@@ -93,8 +100,20 @@ pub(super) async fn run(world: &World<'_>) -> Checked {
     })
     .await?;
     world.set_up_first_cluster().await?;
-    let (kept, backups, before, disks, away, judged) = Default::default();
-    let mut run = Scarcity { world, site, random, kept, backups, before, disks, away, judged };
+    let (kept, backups, before, disks, away, pins, may_lack_reserves, judged) = Default::default();
+    let mut run = Scarcity {
+        world,
+        site,
+        random,
+        kept,
+        backups,
+        before,
+        disks,
+        away,
+        pins,
+        may_lack_reserves,
+        judged,
+    };
     for _ in 0..random.within(STORIES) {
         run.take_all(run.draw(), None).await?;
     }

@@ -2,8 +2,9 @@
 
 use super::Scarcity;
 use super::losses::Need;
+use crate::Error;
 use crate::nbd::Connection;
-use crate::operate::failure::{Checked, eventually};
+use crate::operate::failure::{Checked, eventually, require};
 use crate::operate::layout::{MIB, MIB_BLOCKS};
 use crate::operate::model::{self, BLOCK_BYTES};
 use crate::operate::site::text;
@@ -15,6 +16,7 @@ use tokio::time::timeout;
 
 /// A write waits for the trash for up to 25 s, and for a volume's minimum of replicas without a limit.
 const WRITE_MAX: Duration = Duration::from_secs(28);
+const ENOSPC: u32 = 28;
 /// A write without an answer may be waiting for the rest of the event.
 const UNANSWERED: Duration = Duration::from_secs(86_400);
 
@@ -34,13 +36,14 @@ impl Scarcity<'_> {
         open().await.ok()?.ok()
     }
 
-    /// Writes the regions in turn, until one fails.
-    pub(super) async fn write(&mut self, at: usize, regions: Range<usize>) {
-        let Some(connection) = self.open(at).await else { return };
+    /// Writes the regions in turn, until one fails. That must not be for lack of reserved space.
+    pub(super) async fn write(&mut self, at: usize, regions: Range<usize>) -> Checked {
+        let Some(connection) = self.open(at).await else { return Ok(()) };
         let (site, write) = (self.site, serial());
         let (path, name) = (site.path(site.node()), text(&self.status(at)["name"]));
         let (first, count) = (regions.start, regions.len());
         site.record(&format!("io {path} {name} -c 'write -P {} {first}M {count}M'", write % 256));
+        let is_assured = self.status(at)["placement"]["reserve"] == true && !self.may_lack_reserves;
         let kept = &mut self.kept[at];
         for region in regions {
             let data = model::encode(write, region * MIB_BLOCKS..(region + 1) * MIB_BLOCKS);
@@ -48,6 +51,8 @@ impl Scarcity<'_> {
             let answer = timeout(WRITE_MAX, connection.call(write_at(region * MIB, &data))).await;
             if !matches!(answer, Ok(Ok(_))) {
                 site.record(&format!("# the write at {region}M has failed: {answer:?}"));
+                let is_full = matches!(answer, Ok(Err(Error::Refused { errno: ENOSPC, .. })));
+                require!(!is_full || !is_assured, Truth, "the reserved volume {} is full", kept.id);
                 kept.needs
                     .extend(answer.err().map(|_| (Need::Writes, Instant::now() + UNANSWERED)));
                 break;
@@ -56,6 +61,10 @@ impl Scarcity<'_> {
         }
         // A replica outside the quorum may still be waiting.
         kept.needs.push((Need::Writes, Instant::now() + WRITE_MAX));
+        if is_assured {
+            site.journal.count("writes to reserved space");
+        }
+        Ok(())
     }
 
     /// Compares one block of each region, which needs no free space.

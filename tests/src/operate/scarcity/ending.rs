@@ -23,6 +23,7 @@ impl Scarcity<'_> {
         if self.away.is_some() {
             self.take_all(&[Step::Toggle], None).await?;
         }
+        self.unpin(true).await?;
         if self.random.one_in(2) {
             self.restore_voters().await?;
         } else {

@@ -1,6 +1,7 @@
 //! Compares what the cluster still has after a step with the model.
 
 use super::losses::{Demand, Facts, Loss, Need};
+use super::pressure::CROWD;
 use super::{NODES, Scarcity};
 use crate::operate::failure::{Checked, Failure, require};
 use crate::operate::inventory::{Inventory, is_in_trash};
@@ -42,18 +43,24 @@ impl Scarcity<'_> {
             // The trash keeps the replica of an absent node, although it may lack writes.
             let was_last = kept.holders.remove(&loss.node) && kept.holders.is_empty();
             // A running backup's snapshot outlives the trash, and keeps the minimum of replicas.
-            let is_read = kept.needs.iter().any(|it| it.0 == Need::Snapshot)
+            let may_free_nothing = self.pins.contains_key(&kept.id);
+            let is_read = may_free_nothing
+                || kept.needs.iter().any(|it| it.0 == Need::Snapshot)
                 || self.backups.iter().any(|it| it.source["id"] == kept.id && !it.is_complete);
             let facts = Facts {
                 id: &kept.id,
                 other_copies: kept.copies.saturating_sub(usize::from(is_read)),
                 wanted_percent: wanted[loss.node],
+                may_free_nothing,
                 demands: &demands,
             };
             if let Some(wrong) = loss.judge(&facts) {
                 return Err(Failure::Bytes(format!("a volume gave way, but {wrong}: {line}")));
             }
-            self.site.journal.count("losses in the trash explained");
+            self.site.journal.count(match may_free_nothing {
+                true => "losses of volumes with snapshots explained",
+                false => "losses in the trash explained",
+            });
             if loss.is_purge {
                 self.kept.remove(at);
             } else if was_last {
@@ -61,7 +68,16 @@ impl Scarcity<'_> {
             }
         }
         (self.before, self.disks) = (after, disks);
-        self.check_presence()
+        self.check_presence()?;
+        self.unpin(false).await
+    }
+
+    /// Judges a step that has deleted a volume for good. Its last demands still count.
+    pub(super) async fn account_for_deletion(&mut self, began: Instant, id: &str) -> Checked {
+        if let Some(at) = self.position(id) {
+            self.kept[at].expires = Some(began);
+        }
+        self.account(began, Some(id)).await
     }
 
     fn check_presence(&mut self) -> Checked {
@@ -82,7 +98,7 @@ impl Scarcity<'_> {
         Ok(())
     }
 
-    fn is_whole(&self, volume: &Value) -> bool {
+    pub(super) fn is_whole(&self, volume: &Value) -> bool {
         volume["replicas_wanted"] == self.whole_copies(volume).len()
     }
 
@@ -124,6 +140,13 @@ impl Scarcity<'_> {
                 }
             }
         }
+        // Either of two concurrent requests may have asked for the space that one of them has got.
+        let is_won =
+            all.iter().any(|it| it.need == Need::Reservation && CROWD.contains(&&*it.name));
+        for name in CROWD.into_iter().filter(|_| is_won) {
+            let demand = |need| Demand { need, name: name.to_owned(), spares: BTreeSet::new() };
+            all.extend([Need::Reservation, Need::Replica].map(demand));
+        }
         all
     }
 
@@ -151,7 +174,7 @@ impl Scarcity<'_> {
 }
 
 /// The used and the usable bytes of a disk.
-fn space(disk: &Value) -> (u64, u64) {
+pub(super) fn space(disk: &Value) -> (u64, u64) {
     let used_bytes = number(&disk["used_bytes"]);
     (used_bytes, used_bytes + number(&disk["available_bytes"]))
 }

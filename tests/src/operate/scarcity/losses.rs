@@ -16,10 +16,11 @@ pub(super) enum Need {
     Snapshot,
 }
 
+const CATCH_UP: &str = "the catch-up of ";
 /// The words before the name of the volume that has needed the space.
 const CAUSES: [(&str, Need); 6] = [
     ("the restore of ", Need::Restore),
-    ("the catch-up of ", Need::Replica),
+    (CATCH_UP, Need::Replica),
     ("a new replica of ", Need::Replica),
     ("the reservation of ", Need::Reservation),
     ("a snapshot of ", Need::Snapshot),
@@ -50,6 +51,8 @@ pub(super) struct Facts<'a> {
     pub(super) other_copies: usize,
     /// The most that the disk would have held if all demands were met.
     pub(super) wanted_percent: u64,
+    /// Whether a snapshot that outlives a purge may keep all of its data.
+    pub(super) may_free_nothing: bool,
     pub(super) demands: &'a [Demand],
 }
 
@@ -67,6 +70,11 @@ impl Loss {
         })
     }
 
+    fn is_urgent(&self) -> bool {
+        self.line.contains(CATCH_UP)
+            || matches!(self.cause(), Some((Need::Writes | Need::Restore, _)))
+    }
+
     /// Says why the loss is wrong.
     pub(super) fn judge(&self, facts: &Facts<'_>) -> Option<&'static str> {
         let is_cause = |it: &&Demand| self.cause() == Some((it.need, &it.name));
@@ -75,6 +83,8 @@ impl Loss {
             Some("no operation that went ahead had that demand")
         } else if facts.wanted_percent < TIGHT_PERCENT {
             Some("the disk had space")
+        } else if facts.may_free_nothing && !self.is_urgent() {
+            Some("it may free nothing, and the operation had not begun")
         } else if self.is_purge && facts.other_copies > 0 {
             Some("its copies on other disks were not needed")
         } else if self.is_purge && demands.iter().all(|it| it.spares.contains(facts.id)) {
@@ -95,7 +105,13 @@ mod tests {
         let loss = Loss::parse(0, line).unwrap();
         let demand = |need| [Demand { need, name: "db".into(), spares: ["newer".into()].into() }];
         let (writes, snapshot) = (demand(Need::Writes), demand(Need::Snapshot));
-        let facts = || Facts { id: "old", other_copies: 0, wanted_percent: 99, demands: &writes };
+        let facts = || Facts {
+            id: "old",
+            other_copies: 0,
+            wanted_percent: 99,
+            may_free_nothing: false,
+            demands: &writes,
+        };
         assert_eq!(loss.judge(&facts()), None);
         for wrong in [
             Facts { demands: &snapshot, ..facts() },

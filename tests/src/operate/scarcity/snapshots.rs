@@ -5,14 +5,15 @@ use super::ledger::is_restoring;
 use super::losses::Need;
 use super::{Kept, Scarcity};
 use crate::operate::failure::{Checked, require};
-use crate::operate::site::{NONE, text};
+use crate::operate::layout::MIB;
+use crate::operate::site::{NONE, number, text};
 use crate::operate::volume::serial;
 use serde_json::json;
 use std::time::Instant;
 
 impl Scarcity<'_> {
     /// The outcomes must be known, which needs all nodes. An unanswered write may arrive at any time.
-    fn is_settled(&self, at: usize) -> bool {
+    pub(super) fn is_settled(&self, at: usize) -> bool {
         self.away.is_none()
             && !is_restoring(self.status(at))
             && !self.kept[at].contents.is_in_doubt()
@@ -29,7 +30,14 @@ impl Scarcity<'_> {
         let (snapshot, region) =
             (format!("{volume}@{name}"), self.random.index(contents.regions()));
         self.needs(at, Need::Snapshot);
-        self.write(at, region..region + 1).await;
+        // The revert of a thin striped volume may wait for space.
+        let status = self.status(at);
+        let (is_reserved, is_striped) =
+            (status["placement"]["reserve"] == true, !status["stripes"].is_null());
+        match is_reserved || !is_striped && self.random.one_in(2) {
+            true => self.write(at, 0..number(&status["size_bytes"]) as usize / MIB).await?,
+            false => self.write(at, region..region + 1).await?,
+        }
         self.site.remove("detach_volume", &[volume]).await?;
         if let Some(answer) = self.request("revert_snapshot", &[&snapshot], NONE).await {
             require!(
@@ -38,10 +46,37 @@ impl Scarcity<'_> {
                 "the revert to {snapshot} neither ends nor is refused"
             );
             self.kept[at].contents = contents;
-            self.site.journal.count("reverts under scarcity");
+            self.site.journal.count(match is_reserved && is_striped {
+                true => "reverts of reserved stripes",
+                false => "reverts under scarcity",
+            });
         }
         self.needs(at, Need::Snapshot);
         self.site.remove("delete_snapshot", &[&snapshot]).await.map(|()| true)
+    }
+
+    pub(super) async fn pin(&mut self, at: usize, volume: &str) -> bool {
+        if !self.is_settled(at) || self.pins.contains_key(&self.kept[at].id) {
+            return false;
+        }
+        let create = json!({"name": format!("pin{}", serial())});
+        let Some(snapshot) = self.request("create_snapshot", &[volume], create).await else {
+            return false;
+        };
+        self.needs(at, Need::Snapshot);
+        self.pins.extend(snapshot["id"].as_str().map(|it| (self.kept[at].id.clone(), it.into())));
+        true
+    }
+
+    /// Deletes the snapshots of the volumes that are gone, or of `all`.
+    pub(super) async fn unpin(&mut self, all: bool) -> Checked {
+        for (volume, snapshot) in self.pins.clone() {
+            if all || self.position(&volume).is_none() {
+                self.site.remove("delete_snapshot", &[&snapshot]).await?;
+                self.pins.remove(&volume);
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn snapshot_all(&mut self) -> Checked {
@@ -84,7 +119,6 @@ impl Scarcity<'_> {
         }
         self.site.remove("delete_volume", &[&name]).await?;
         self.site.journal.count("clones under scarcity");
-        self.kept.retain(|it| it.id != id);
-        self.account(began, Some(&id)).await.map(|()| true)
+        self.account_for_deletion(began, &id).await.map(|()| true)
     }
 }

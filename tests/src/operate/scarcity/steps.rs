@@ -33,8 +33,11 @@ const SCHEDULE: &str = "backup schedule set";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Create,
+    CreateReserved,
     Fill,
     Overwrite,
+    /// The whole volume is written.
+    Rewrite,
     Read,
     Resize,
     Reserve,
@@ -48,6 +51,18 @@ pub(super) enum Step {
     Group,
     /// A clone is read, and deleted without the trash.
     Clone,
+    /// A snapshot is taken that stays, also in the trash.
+    Pin,
+    /// A thin volume takes all space.
+    Crowd,
+    /// A thin volume makes a disk nearly full.
+    Brim,
+    /// The largest reservation that is reported is made.
+    Compete,
+    /// The volumes of the last three steps are deleted.
+    Disperse,
+    /// All nodes lose power.
+    Reboot,
     BackUp,
     Automate,
     Restore,
@@ -74,6 +89,13 @@ impl Scarcity<'_> {
             (live.min(1) * (1 + trash), &[Reserve, Group]),
             (live.min(1) * (1 + trash), &[Fill, Clone]),
             (live.min(1) * trash, &[Reserve, Limit, Clone]),
+            (1, &[CreateReserved, Revert, Read]),
+            (2, &[CreateReserved, Brim, Revert, Read, Disperse]),
+            (1, &[CreateReserved, Crowd, Rewrite, Disperse]),
+            (1, &[CreateReserved, Fill, Pin, Crowd, Reboot, Crowd, Rewrite, Disperse]),
+            (live.min(2), &[Fill, Pin, Delete, Brim, Create, Disperse]),
+            (trash, &[Brim, Create, Disperse]),
+            (1 + trash, &[Compete, Disperse]),
             (2 * live, &[Delete]),
             (live.min(1), &[Automate, BackUp]),
             (live.min(1), &[BackUp, Overwrite]),
@@ -107,6 +129,7 @@ impl Scarcity<'_> {
             self.site.turn.set(awake[self.random.index(awake.len())]);
             self.site.journal.trace(Some(&self.site.user), &format!("# step: {step:?}"));
             let began = Instant::now();
+            self.note_doubt(*step);
             let subject = Box::pin(self.take(*step, focus.as_deref())).await?;
             if self.random.one_in(4) {
                 sleep(SETTLE).await;
@@ -118,11 +141,25 @@ impl Scarcity<'_> {
         Ok(())
     }
 
+    /// While a node is away, a step or a schedule may claim space without it.
+    fn note_doubt(&mut self, step: Step) {
+        let may_claim =
+            step != Step::Toggle || self.kept.iter().any(|it| !it.automation.is_empty());
+        let has_reserves = self.before.live().any(|it| it["placement"]["reserve"] == true);
+        self.may_lack_reserves =
+            self.away.is_some() && may_claim || self.may_lack_reserves && has_reserves;
+    }
+
     /// Returns the id of the volume that the step may have changed, which a refusal has none of.
     async fn take(&mut self, step: Step, focus: Option<&str>) -> Checked<Option<String>> {
         let (site, random) = (self.site, self.random);
         match step {
-            Step::Create => return self.create().await,
+            Step::Create => return self.create(random.one_in(3)).await,
+            Step::CreateReserved => return self.create(true).await,
+            Step::Crowd | Step::Brim => self.crowd(step == Step::Crowd).await?,
+            Step::Compete => self.compete().await?,
+            Step::Disperse => self.disperse().await?,
+            Step::Reboot => self.reboot().await?,
             Step::Restore => return self.restore(focus).await,
             Step::Advice => return self.follow_advice().await,
             Step::Group => self.snapshot_all().await?,
@@ -153,12 +190,13 @@ impl Scarcity<'_> {
             Step::Fill => {
                 let left = (size_bytes as usize / MIB).saturating_sub(written);
                 let count = if random.one_in(3) { random.index(left) } else { left };
-                self.write(at, written..written + count).await;
+                self.write(at, written..written + count).await?;
             }
             Step::Overwrite => {
                 let region = random.index(written);
-                self.write(at, region..region + 1).await;
+                self.write(at, region..region + 1).await?;
             }
+            Step::Rewrite => self.write(at, 0..size_bytes as usize / MIB).await?,
             // A read needs a quorum, and that of an unfinished restore also needs space.
             Step::Read if self.away.is_some() || is_restoring(&status) => {}
             Step::Read => self.read(at, name).await?,
@@ -179,6 +217,7 @@ impl Scarcity<'_> {
             }
             Step::Revert => return self.revert(at, name).await,
             Step::Clone => return self.clone_volume(at, name).await,
+            Step::Pin => return Ok(self.pin(at, name).await),
             Step::BackUp => return Ok(self.back_up(at, name).await),
             Step::Automate => return Ok(self.automate(at, name).await),
             _ => unreachable!("{step:?} concerns no existing volume"),
@@ -193,7 +232,17 @@ impl Scarcity<'_> {
         args: &[&str],
         body: Value,
     ) -> Option<Value> {
-        let error = match self.site.call(id, args, body.clone()).await {
+        self.request_at(self.site.node(), id, args, body).await
+    }
+
+    pub(super) async fn request_at(
+        &self,
+        node: usize,
+        id: &'static str,
+        args: &[&str],
+        body: Value,
+    ) -> Option<Value> {
+        let error = match self.site.call_at(node, id, args, body.clone()).await {
             Ok(answer) => return Some(answer),
             Err(error) => error,
         };
@@ -219,12 +268,12 @@ impl Scarcity<'_> {
         self.random.pick(&free).copied().unwrap_or(NAMES[0])
     }
 
-    async fn create(&mut self) -> Checked<Option<String>> {
+    async fn create(&mut self, reserve: bool) -> Checked<Option<String>> {
         let (random, name) = (self.random, self.name());
         let replicas = random.weighted(&[(1, 1), (1, 2), (3, NODES)]);
         let create = json!({
             "name": name, "size_bytes": random.within(SIZE_MIB) * MIB as u64, "replicas": replicas,
-            "reserve": random.one_in(3), "stripes": 1 + u8::from(replicas == NODES && random.one_in(4)),
+            "reserve": reserve, "stripes": 1 + u8::from(replicas == NODES && random.one_in(2)),
         });
         let is_accepted = self.request("create_volume", &[], create).await.is_some();
         self.admit(name, is_accepted, Kept::default()).await
@@ -378,6 +427,10 @@ impl Scarcity<'_> {
             let node = *self.away.insert(engine.unwrap_or(site.node()));
             site.journal.fault(None, &format!("{} loses power", site.path(node)));
             blocking(&site.injector, move |it| it.kill(node)).await?;
+            // A maintenance engine demotes an absent replica, also in the trash.
+            for kept in self.kept.iter_mut().filter(|it| it.holders.contains(&node)) {
+                kept.copies = kept.copies.saturating_sub(1);
+            }
         }
         sleep(NOTICE).await;
         let status = site.get("status", &[]).await?;
