@@ -1,241 +1,367 @@
-//! Returns nodes or disks to older images, and lets the cluster continue from them. Once a node with the
-//! later history is back, no volume may serve older data in silence, and the manual's steps must bring
-//! back all that was acknowledged.
+//! Returns machines, disks or metadata to older images. Random steps make up the *past* before the
+//! images, the *lost future* after them, and the *present* in which a restored majority continues. No
+//! volume may serve older data in silence, and the manual's steps must bring back either history.
 
+mod bucket;
+mod catalogues;
+mod choice;
+mod judge;
+mod outdated;
+mod plan;
+mod steps;
 mod tracked;
 
 use super::failure::{Checked, eventually, require};
-use super::layout::{Layout, MIB_BLOCKS};
-use super::model;
-use super::site::{NONE, Site, items, number, text};
-use super::volume::{Volume, connect, serial, write_at};
+use super::scenario::Random;
+use super::site::{NONE, Site, text};
 use super::world::World;
-use crate::chaos::injector::{FaultInjector, blocking};
+use crate::chaos::FaultKind;
+use crate::chaos::injector::{FaultEdge, FaultInjector, blocking};
 use crate::cluster::image::Image;
-use crate::nbd::Connection;
+use crate::simulation::is_simulated;
 use crate::{Error, Result};
-use serde_json::{Value, json};
+use bucket::Bucket;
+use catalogues::{FUTURE, Marks, PRESENT};
+use plan::{Loss, Part, Plan, shuffled};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
+use steps::{Step, snapshots_of};
 use tokio::time::sleep;
-use tracked::{Continued, OLD, REGIONS, Tracked};
+use tracked::{Place, Tracked};
 
-/// The time in which a node records its commits, or compares its replicas with the catalogue.
+/// The time in which a node stores its labels, or compares its replicas with the catalogue.
 const SETTLE: Duration = Duration::from_secs(20);
-/// The reason of a recovery has these words if the current history has no writes.
-const NO_WRITES: &str = "logged no write";
+/// The time in which a new engine compares the logs of its replicas.
+const COMPARED: Duration = Duration::from_secs(8);
+/// The time in which a node records its commits.
+const RECORDED: Duration = Duration::from_secs(2);
+/// Within this time, the nodes that have started form a majority without the next one.
+const START_GAP: Duration = Duration::from_secs(10);
+/// A simulated round takes about three CPU seconds, and a real one several minutes.
+const SIMULATED_ROUNDS: usize = 5;
+const VOLUMES: usize = 3;
+/// The name of the schedule, with which the names of its snapshots begin.
+const SCHEDULE: &str = "often";
+const PAST_STEPS: Range<u64> = 0..8;
+const FUTURE_STEPS: Range<u64> = 4..20;
+/// Further steps after an image of the metadata, whose list of snapshots they make wrong.
+const SNAPSHOT_STEPS: Range<u64> = 0..4;
+const PRESENT_STEPS: Range<u64> = 0..16;
+/// How long a step has been running when an image is taken.
+const IN_FLIGHT_MS: Range<u64> = 0..6;
+
+struct Rollback<'a> {
+    site: &'a Site,
+    random: &'a Random,
+    plan: Plan,
+    loss: Loss,
+    all: Vec<Tracked>,
+    bucket: Bucket<'a>,
+    /// The storage nodes that take part in the running history.
+    up: Vec<usize>,
+    /// The compute node, while it takes part.
+    compute_node: Option<usize>,
+    added_disk: Option<PathBuf>,
+    /// Whether the compute node gives back the record of the lost future before any volume is used.
+    is_future_recorded: bool,
+}
 
 impl World<'_> {
+    /// Each round draws a plan, and begins from images of the empty cluster that it needs.
     pub(super) async fn restore_images(&self) -> Checked {
-        let (site, random) = (&self.sites[0], &self.random);
-        self.start_first_cluster().await?;
-        // The witness keeps the later history. A compute node has only the record of it.
-        let (nodes, first) = (site.nodes(), random.index(site.nodes()));
-        let count = random.weighted(&[(1, 1), (5, nodes - 1), (2, nodes)]);
-        let restored = Vec::from_iter((1..=count).map(|at| (first + at) % nodes));
-        let witness = if count == nodes { nodes } else { first };
-        let whole_nodes = count == nodes || !random.one_in(4);
-        let user = || if count == nodes { witness } else { random.index(nodes) };
-
-        let mut all = Vec::new();
-        for (name, stripes) in
-            [("plain", None), ("other", None), ("striped", Some(2)), ("doomed", None)]
-        {
-            let mut tracked = Tracked::create(site, name, stripes).await?;
-            tracked.attach(user()).await?;
-            tracked.overwrite().await?;
-            if name != "doomed" {
-                tracked.take_snapshot(OLD).await?;
-                tracked.overwrite().await?;
-            }
-            tracked.has_schedule = name == "other" && count < nodes && random.one_in(2);
-            if tracked.has_schedule {
-                tracked.schedule(1).await?;
-            }
-            if random.one_in(2) {
-                tracked.volume.detach().await?;
-            }
-            all.push(tracked);
-        }
-        let images = take_images(site, restored.clone(), whole_nodes).await?;
-        if let Some(doomed) = all.pop() {
-            site.delete_volume(&doomed.volume.name).await?;
-        }
-        if count < nodes {
-            all.push(Tracked::create(site, "newer", random.one_in(2).then_some(2)).await?);
-        }
-        self.write_later_history(&mut all, user).await?;
-
-        let what = if whole_nodes { "machines" } else { "disks" };
-        site.journal.fault(
-            None,
-            &format!("all nodes lose power, and the {what} {restored:?} are restored"),
-        );
-        let booted = restored.clone();
-        blocking(&site.injector, move |injector| {
-            (0..=nodes).try_for_each(|node| injector.kill(node))?;
-            images.iter().try_for_each(Image::restore)?;
-            booted.iter().try_for_each(|node| injector.start(*node, None))
-        })
-        .await?;
-        sleep(SETTLE).await;
-        for tracked in all.iter_mut().filter(|it| it.volume.name != "newer") {
-            tracked.continued = match whole_nodes && count == nodes - 1 {
-                true => self.continue_from_image(tracked, restored[0]).await,
-                false => Continued::No,
+        let mut empty: [Option<Arc<Vec<Image>>>; 2] = Default::default();
+        for _ in 0..if is_simulated() { SIMULATED_ROUNDS } else { 1 } {
+            let plan = Plan::draw(&self.random);
+            let site = &self.sites[usize::from(plan.nodes == 1)];
+            site.record(&format!("# {plan:?}"));
+            let images = match &empty[site.index] {
+                Some(images) => images.clone(),
+                None => empty[site.index].insert(self.form_cluster(site).await?.into()).clone(),
             };
-        }
-        self.bring_back(witness, witness < nodes && random.one_in(3)).await?;
-
-        site.turn.set(witness % nodes);
-        for tracked in &all {
-            Box::pin(judge(self, tracked, witness)).await?;
-            site.journal.count("volumes judged after a rollback");
-        }
-        if count == 1 {
-            // Restoring one machine brings no deleted volume back.
-            eventually(async || {
-                let strays = site.call("list_strays", &[], NONE).await?;
-                require!(items(&strays).is_empty(), Progress, "deleted replicas stay: {strays}");
-                Ok(())
+            blocking(&site.injector, move |it| {
+                images.iter().try_for_each(Image::restore)?;
+                everyone(it).try_for_each(|node| it.start(node, None))?;
+                it.cluster.wait_formed()
             })
             .await?;
+            site.wait_healthy().await?;
+            let mut rollback = Rollback {
+                site,
+                random: &self.random,
+                loss: plan.loss(false),
+                all: Vec::new(),
+                bucket: Bucket::new(self),
+                up: (0..plan.nodes).collect(),
+                compute_node: site.injector.cluster.guests().next(),
+                added_disk: None,
+                is_future_recorded: false,
+                plan,
+            };
+            Box::pin(rollback.run()).await?;
+            blocking(&site.injector, |it| everyone(it).try_for_each(|node| it.kill(node))).await?;
         }
         Ok(())
     }
 
-    async fn write_later_history(&self, all: &mut [Tracked], user: impl Fn() -> usize) -> Checked {
-        let (site, random, mut earlier) = (&self.sites[0], &self.random, Vec::new());
-        for tracked in &mut *all {
-            if tracked.has_schedule {
-                tracked.schedule(100).await?;
-            }
-            earlier.push(tracked.listed_snapshots().await?);
-            for _ in 0..random.within(1..4) {
-                tracked.attach(user()).await?;
-                tracked.overwrite().await?;
-                tracked.change(self).await?;
+    /// Forms a cluster, stops it, and returns its images.
+    async fn form_cluster(&self, site: &Site) -> Checked<Vec<Image>> {
+        match site.index {
+            0 => self.start_first_cluster().await?,
+            _ => self.start_single_node(site).await?,
+        }
+        let images = blocking(&site.injector, |it| {
+            everyone(it).rev().try_for_each(|node| it.stop(node))?;
+            everyone(it).map(|node| it.cluster.image(node, true)).collect()
+        });
+        Ok(images.await?)
+    }
+}
+
+/// The storage nodes and the compute node.
+fn everyone(injector: &FaultInjector) -> Range<usize> {
+    0..injector.cluster.guests().end
+}
+
+impl Rollback<'_> {
+    async fn run(&mut self) -> Checked {
+        self.write_past().await?;
+        let images = self.take_images().await?;
+        self.write_future().await?;
+        let marks = Box::pin(self.restore(images)).await?;
+        if !self.check_catalogues(marks).await? {
+            return Ok(());
+        }
+        for at in shuffled(self.random, 0..self.all.len()) {
+            Box::pin(self.judge(at)).await?;
+        }
+        self.bucket.audit(self.site).await?;
+        self.delete_all().await
+    }
+
+    fn name(&self, node: usize) -> &str {
+        self.site.node_name(node)
+    }
+
+    async fn write_past(&mut self) -> Checked {
+        for at in 0..VOLUMES {
+            for step in [Step::Create, Step::Snapshot, Step::Write] {
+                self.take(step, Some(at)).await?;
             }
         }
-        site.wait_healthy().await?;
+        // Each volume keeps all its replicas, so that any majority of the nodes can serve it.
+        let mut menu = Step::menu(self.random);
+        menu.retain(|it| !matches!(it.1, Step::Replace | Step::AddDisk | Step::Delete));
+        self.take_steps(&menu, self.random.within(PAST_STEPS)).await?;
+        if let Some(at) = self.subject_of(Step::Snapshot).filter(|_| self.random.one_in(2)) {
+            self.all[at].has_schedule = true;
+            self.schedule(1).await?;
+        }
+        for at in 0..self.all.len() {
+            let is_detached = self.all[at].volume.node.get().is_none();
+            match (self.all[at].now.place, self.plan.is_quiet) {
+                (Place::Live, true) if is_detached => self.take(Step::Attach, Some(at)).await?,
+                (Place::Live, false) if self.random.one_in(3) => {
+                    self.take(Step::Detach, Some(at)).await?;
+                }
+                _ => {}
+            }
+        }
+        self.site.wait_healthy().await?;
         sleep(SETTLE).await;
-        for (tracked, earlier) in all.iter_mut().zip(earlier) {
-            tracked.snapshots = &tracked.listed_snapshots().await? - &earlier;
-            if random.one_in(2) {
-                tracked.volume.detach().await?;
-            }
-            tracked.volume.node.set(None);
-        }
-        sleep(SETTLE / 4).await;
         Ok(())
     }
 
-    /// Uses a volume of the restored majority, which cannot know of its later history.
-    async fn continue_from_image(&self, tracked: &Tracked, node: usize) -> Continued {
-        let (Volume { site, name, .. }, random) = (&tracked.volume, &self.random);
-        let wanted = random.weighted(&[
-            (1, Continued::No),
-            (2, Continued::WithoutWrites),
-            (2, Continued::WithWrites),
-        ]);
-        let write = async |connection: &Connection| {
-            for mib in (0..REGIONS).filter(|_| wanted == Continued::WithWrites) {
-                let data = model::encode(serial(), mib * MIB_BLOCKS..(mib + 1) * MIB_BLOCKS);
-                connection.call(write_at(Layout::Wide.offset(mib * MIB_BLOCKS), &data)).await?;
-            }
-            Ok(())
-        };
-        let attach = json!({"node": site.node_name(node)});
-        let has_succeeded = wanted == Continued::No
-            || (site.call_at(node, "attach_volume", &[name], attach).await.is_ok()
-                && connect(site, node, name, &write).await.is_ok());
-        site.record(&format!("# {name} continues: {wanted:?}"));
-        if has_succeeded && !tracked.has_schedule { wanted } else { Continued::Unknown }
+    async fn schedule(&self, keep: u64) -> Checked {
+        for tracked in self.all.iter().filter(|it| it.has_schedule) {
+            let schedule = json!({"name": SCHEDULE, "interval_s": 10, "keep": keep});
+            tracked.volume.must("set_schedule", schedule).await?;
+        }
+        Ok(())
     }
 
-    /// Starts the other nodes. The witness's disk may be missing at first.
-    async fn bring_back(&self, witness: usize, is_disk_late: bool) -> Checked {
-        let site = &self.sites[0];
-        let disk = site.injector.cluster.disk(witness).filter(|_| is_disk_late);
-        let paths = disk.map(|it| (it.with_extension("away"), it));
-        let rename = |from, to| std::fs::rename(from, to).map_err(Error::io("move a disk"));
-        site.record(&format!("# {} returns; its disk is late: {is_disk_late}", site.path(witness)));
-        paths.iter().try_for_each(|(away, usual)| rename(usual, away))?;
-        blocking(&site.injector, move |it| it.heal().and_then(|()| it.start(witness, None)))
-            .await?;
-        if let Some((away, usual)) = &paths {
+    /// The names of the snapshots that the schedule of a volume has taken.
+    async fn scheduled(&self, at: usize) -> Checked<BTreeSet<String>> {
+        let all = snapshots_of(self.site, &self.all[at].volume.id).await?;
+        let own = all.iter().filter(|it| text(&it["name"]).starts_with(SCHEDULE));
+        Ok(own.map(|it| text(&it["name"]).to_owned()).collect())
+    }
+
+    async fn take_images(&mut self) -> Checked<Vec<Image>> {
+        let (site, random, plan) = (self.site, self.random, self.plan.clone());
+        let is_interrupted = plan.part == Part::Metadata && plan.is_live && !plan.is_quiet;
+        let step =
+            random.weighted(&[(4, Step::Revert), (1, Step::DeleteSnapshot), (1, Step::Grow)]);
+        let subject = self.subject_of(step).filter(|_| is_interrupted);
+        if let Some(at) = subject.filter(|_| step == Step::Revert) {
+            self.take(Step::Detach, Some(at)).await?;
+        }
+        let images = async {
+            sleep(Duration::from_millis(random.within(IN_FLIGHT_MS))).await;
+            site.journal.fault(None, &format!("images of {:?} are taken", plan.restored));
+            Ok(blocking(&site.injector, move |injector| take_images(injector, &plan)).await?)
+        };
+        let (images, ()) = tokio::try_join!(images, self.take(step, subject))?;
+        self.up.retain(|it| Some(*it) != self.plan.lagging);
+        let listed = site.inventory().await?;
+        for tracked in &mut self.all {
+            tracked.imaged = tracked.now.clone();
+            let node = &listed.get(&tracked.volume.id)["attached"]["node"];
+            let is_on_storage_node = (0..site.nodes()).any(|it| node == site.node_name(it));
+            tracked.starts_by_itself =
+                is_on_storage_node || tracked.has_schedule || tracked.now.is_protected;
+        }
+        Ok(images)
+    }
+
+    async fn write_future(&mut self) -> Checked {
+        let site = self.site;
+        self.mark(FUTURE).await?;
+        self.schedule(100).await?;
+        let mut earlier = Vec::new();
+        for at in 0..self.all.len() {
+            earlier.push(self.scheduled(at).await?);
+        }
+        // A node that starts before another skips epochs, so either history can have the higher ones.
+        if !self.plan.is_quiet && self.random.one_in(2) {
+            self.take(Step::Reboot, None).await?;
+        }
+        if self.plan.part == Part::Metadata {
+            let menu = [(1, Step::Snapshot), (1, Step::DeleteSnapshot)];
+            self.take_steps(&menu, self.random.within(SNAPSHOT_STEPS)).await?;
+        }
+        let mut menu = Step::menu(self.random);
+        menu.retain(|it| it.1.is_quiet() || !self.plan.is_quiet);
+        self.take_steps(&menu, self.random.within(FUTURE_STEPS)).await?;
+        if self.plan.lagging.is_none() {
+            site.wait_healthy().await?;
+        }
+        let mut taken = Vec::new();
+        for (at, earlier) in earlier.iter().enumerate() {
+            taken.push(&self.scheduled(at).await? - earlier);
+        }
+        sleep(SETTLE).await;
+        for (at, taken) in taken.iter().enumerate() {
+            // A snapshot that was still being taken may have failed.
+            self.all[at].now.scheduled = &self.scheduled(at).await? & taken;
+        }
+        self.bucket.note_offers(site).await?;
+        let listed = site.inventory().await?;
+        for tracked in &mut self.all {
+            tracked.lost = tracked.now.clone();
+            tracked.is_witnessed =
+                tracked.lost.exists() && self.plan.spares(listed.get(&tracked.volume.id));
+        }
+        let early = self.rollback_events().await?;
+        require!(early.is_empty(), Truth, "nothing was restored yet, but {early:?}");
+        Ok(())
+    }
+
+    /// Boots the images, and then the other nodes.
+    async fn restore(&mut self, images: Vec<Image>) -> Checked<Marks> {
+        let (site, random, plan) = (self.site, self.random, self.plan.clone());
+        let all = Vec::from_iter(everyone(&site.injector));
+        let keeps_running = self.loss != Loss::Both && random.one_in(3);
+        let down = if keeps_running { plan.restored.clone() } else { all.clone() };
+        self.shut_down(down, random.one_in(3)).await?;
+        site.journal.fault(None, &format!("the images of {:?} are restored", plan.restored));
+        blocking(&site.injector, move |_| images.iter().try_for_each(Image::restore)).await?;
+        if self.loss == Loss::Both {
+            self.all.iter_mut().for_each(|it| it.enter(it.imaged.clone()));
+        }
+        let witness = plan.witnesses().pop().filter(|it| !plan.restored.contains(it));
+        let own_disk =
+            witness.and_then(|it| site.injector.cluster.disk(it)).filter(|_| !keeps_running);
+        let late_disk = self.added_disk.clone().or(own_disk).filter(|_| random.one_in(3));
+        let rename = |from: &PathBuf, to: &PathBuf| {
+            site.record(&format!("mv {} {}", from.display(), to.display()));
+            std::fs::rename(from, to).map_err(Error::io("move a disk"))
+        };
+        late_disk.iter().try_for_each(|it| rename(it, &it.with_extension("away")))?;
+
+        let mut marks = Marks::Either;
+        self.is_future_recorded = self.loss == Loss::Both && plan.restored.len() == 3;
+        if self.loss != Loss::Nothing && !random.one_in(6) {
+            marks = if keeps_running { Marks::Either } else { Marks::Present };
+            (self.up, self.compute_node) = (plan.outdated(), None);
+            self.start(&self.up).await?;
+            if keeps_running {
+                let node = plan.restored[0];
+                eventually(async || Ok(site.call_at(node, "version", &[], NONE).await?)).await?;
+            } else {
+                self.mark(PRESENT).await?;
+            }
+            if self.loss != Loss::Both {
+                self.use_outdated().await?;
+            } else if !self.is_future_recorded || random.one_in(2) {
+                self.is_future_recorded = false;
+                self.write_present().await?;
+            }
+            if !keeps_running && random.one_in(4) {
+                sleep(SETTLE).await;
+                self.shut_down(self.up.clone(), false).await?;
+                self.all.iter_mut().for_each(|it| it.is_idle = false);
+                marks = Marks::PresentOrReport;
+            }
+        }
+        self.start(&shuffled(random, all)).await?;
+        if let Some(disk) = &late_disk {
             sleep(SETTLE).await;
-            rename(away, usual)?;
+            rename(&disk.with_extension("away"), disk)?;
         }
         sleep(2 * SETTLE).await;
+        self.up = (0..plan.nodes).collect();
+        Ok(marks)
+    }
+
+    async fn write_present(&mut self) -> Checked {
+        sleep(SETTLE).await;
+        for at in 0..self.all.len() {
+            if self.all[at].now.place == Place::Live && !self.random.one_in(3) {
+                self.take(Step::Attach, Some(at)).await?;
+                self.all[at].is_idle = self.random.one_in(2);
+            }
+        }
+        self.take_steps(&Step::menu(self.random), self.random.within(PRESENT_STEPS)).await?;
+        sleep(COMPARED).await;
+        Ok(())
+    }
+
+    async fn shut_down(&self, nodes: Vec<usize>, is_clean: bool) -> Checked {
+        let what = if is_clean { "stop" } else { "lose power" };
+        self.site.journal.fault(None, &format!("the nodes {nodes:?} {what}"));
+        let end = if is_clean { FaultInjector::stop } else { FaultInjector::kill };
+        let end_all = move |it: &FaultInjector| nodes.iter().try_for_each(|node| end(it, *node));
+        Ok(blocking(&self.site.injector, end_all).await?)
+    }
+
+    /// Starts the nodes in this order, at once or with gaps.
+    async fn start(&self, nodes: &[usize]) -> Checked {
+        let has_gaps = !self.random.one_in(3);
+        for (turn, &node) in nodes.iter().enumerate() {
+            if has_gaps && turn > 0 {
+                sleep(START_GAP).await;
+            }
+            self.site.record(&format!("# {} is running", self.site.path(node)));
+            blocking(&self.site.injector, move |it| it.start(node, None)).await?;
+        }
         Ok(())
     }
 }
 
-async fn take_images(site: &Site, nodes: Vec<usize>, whole_nodes: bool) -> Checked<Vec<Image>> {
-    site.journal.fault(None, &format!("the nodes {nodes:?} restart for images"));
-    let images = blocking(&site.injector, move |injector: &FaultInjector| {
-        nodes.iter().try_for_each(|node| injector.kill(*node))?;
-        let images: Result<Vec<_>> =
-            nodes.iter().map(|it| injector.cluster.image(*it, whole_nodes)).collect();
-        injector.heal()?;
-        injector.cluster.wait_formed().and(images)
-    })
-    .await?;
-    site.wait_healthy().await.map(|()| images)
-}
-
-/// Checks the reports of a volume, and takes the steps of `docs/healing.md` for the witness's history.
-async fn judge(world: &World<'_>, tracked: &Tracked, witness: usize) -> Checked {
-    let Volume { site, name, id, .. } = &tracked.volume;
-    if site.call("show_volume", &[name], NONE).await.is_err_and(|it| it.is("no-volume")) {
-        site.must("adopt_volume", &[id], NONE).await?;
-        sleep(SETTLE).await;
-    }
-    let (recovery, shown) =
-        (site.get("show_recovery", &[name]).await?, tracked.volume.show().await?);
-    site.record(&format!("# {recovery}"));
-    check_recovery(tracked, &recovery, &shown, witness == site.nodes())?;
-    if witness == site.nodes() {
-        return Ok(());
-    }
-    // A recovery from a replica's id concerns one stripe.
-    for _ in 0..number(&shown["stripes"]).max(1) {
-        let recovery = site.get("show_recovery", &[name]).await?;
-        let own =
-            items(&recovery["replicas"]).iter().filter(|it| it["node"] == site.node_name(witness));
-        if let Some(own) =
-            own.max_by_key(|it| it["last_lsn"].as_u64()).filter(|_| recovery["needed"] == true)
-        {
-            let choice = json!({"accept_data_loss": true, "from": own["id"]});
-            site.must("recover_volume", &[name], choice).await?;
-        }
-    }
-    tracked.audit(world).await
-}
-
-/// `is_lost` says that no disk has the later history.
-fn check_recovery(tracked: &Tracked, recovery: &Value, shown: &Value, is_lost: bool) -> Checked {
-    let (name, continued) = (&tracked.volume.name, tracked.continued);
-    let (is_needed, says_idle) =
-        (recovery["needed"] == true, text(&recovery["reason"]).contains(NO_WRITES));
-    require!(is_needed || !is_lost, Truth, "{name} has lost its writes in silence: {recovery}");
-    require!(
-        !is_needed || shown["health"]["state"] != "healthy",
-        Truth,
-        "{name} is healthy, but {recovery}"
-    );
-    require!(
-        !says_idle || continued != Continued::WithWrites,
-        Truth,
-        "the writes to {name} are denied: {recovery}"
-    );
-    // The current history logs the later size as soon as it learns of it.
-    let may_have_logged = tracked.is_striped || tracked.has_grown();
-    let has_diverged = items(&recovery["replicas"]).iter().any(|it| it["diverged"] == true);
-    require!(
-        says_idle || !has_diverged || continued != Continued::WithoutWrites || may_have_logged,
-        Truth,
-        "a choice for {name} that loses nothing looks like a loss: {recovery}"
-    );
-    Ok(())
+fn take_images(injector: &FaultInjector, plan: &Plan) -> Result<Vec<Image>> {
+    let (cluster, nodes) = (&injector.cluster, &plan.restored);
+    let fault = if plan.is_live { FaultKind::Pause } else { FaultKind::Kill };
+    let apply = |edge| nodes.iter().try_for_each(|it| injector.apply_edge(&fault(*it), edge));
+    plan.lagging.into_iter().try_for_each(|it| injector.kill(it))?;
+    apply(FaultEdge::Begins)?;
+    let images = nodes.iter().map(|it| match plan.part {
+        Part::Metadata => Image::of([cluster.dir(*it).join("meta")]),
+        part => cluster.image(*it, part == Part::Machine),
+    });
+    let images = images.collect();
+    apply(FaultEdge::Ends).and(images)
 }

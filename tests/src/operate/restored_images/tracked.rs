@@ -1,161 +1,142 @@
-//! A volume, and what its later history has changed besides its data.
+//! The model of a volume in the images and in both histories. This module performs no I/O.
 
-use crate::nbd::wire;
-use crate::operate::failure::{Checked, Failure, eventually, require};
-use crate::operate::layout::{Layout, MIB, MIB_BLOCKS};
-use crate::operate::model::{History, Image};
-use crate::operate::site::{NONE, Site, items, number, text};
-use crate::operate::volume::{Volume, serial};
-use crate::operate::world::{TARGET, World};
-use serde_json::json;
+use super::plan::Loss;
+use crate::operate::layout::Layout;
+use crate::operate::model::Image;
+use crate::operate::volume::Volume;
+use holdfast_types::STRIPE_UNIT_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// In the wide layout, these regions lie in different stripes.
-pub(super) const REGIONS: usize = 2;
-/// The snapshot that the images have too.
-pub(super) const OLD: &str = "old";
+/// The stripes of a striped volume. Consecutive regions of the wide layout lie in different ones.
+pub(super) const STRIPES: u64 = 2;
 
-/// What has happened to a volume since the cluster continued from the images.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Continued {
-    No,
-    WithoutWrites,
-    WithWrites,
-    /// A request has failed, or a schedule runs.
-    Unknown,
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Place {
+    /// The history has never known the volume.
+    #[default]
+    Absent,
+    Live,
+    Trash,
+    Deleted,
+}
+
+/// A volume in one history.
+#[derive(Clone, Debug, Default)]
+pub(super) struct State {
+    pub(super) place: Place,
+    pub(super) name: String,
+    pub(super) image: Image,
+    pub(super) size_bytes: usize,
+    /// The snapshots that were requested and not deleted.
+    pub(super) snapshots: BTreeMap<String, Image>,
+    /// The snapshots that a schedule has taken since the images, and must keep.
+    pub(super) scheduled: BTreeSet<String>,
+    pub(super) undeletes: usize,
+    pub(super) is_protected: bool,
+    pub(super) has_lost_a_replica: bool,
+}
+
+impl State {
+    pub(super) fn exists(&self) -> bool {
+        matches!(self.place, Place::Live | Place::Trash)
+    }
+
+    /// Whether a region of `stripe`, or of any stripe, holds other data than in `other`.
+    pub(super) fn has_other_data(&self, other: &State, stripe: Option<u64>) -> bool {
+        let mut blocks = 0..self.image.len().max(other.image.len());
+        blocks.any(|it| {
+            stripe.is_none_or(|stripe| stripe_of(it) == stripe)
+                && block(&self.image, it) != block(&other.image, it)
+        })
+    }
+
+    fn has_changed_since(&self, earlier: &State) -> bool {
+        self.has_other_data(earlier, None)
+            || !self.snapshots.keys().eq(earlier.snapshots.keys())
+            || !self.scheduled.is_empty()
+    }
+}
+
+fn block(image: &Image, at: usize) -> u32 {
+    image.get(at).copied().unwrap_or(0)
+}
+
+fn stripe_of(block: usize) -> u64 {
+    Layout::Wide.offset(block) as u64 / STRIPE_UNIT_BYTES % STRIPES
+}
+
+/// The loss that an operator has accepted with `volume recover`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Choice {
+    None,
+    /// The most up-to-date replica of a single history.
+    Best,
+    Current,
+    /// The returning history, except for these stripes.
+    Returning(Vec<u64>),
 }
 
 pub(super) struct Tracked {
     pub(super) volume: Volume,
     pub(super) is_striped: bool,
     pub(super) has_schedule: bool,
-    /// The snapshots that are newer than the images.
-    pub(super) snapshots: BTreeSet<String>,
-    /// The contents of the snapshots that were requested and not deleted.
-    contents: BTreeMap<String, Image>,
-    size_bytes: usize,
-    pub(super) continued: Continued,
+    /// The state in the history that is running.
+    pub(super) now: State,
+    pub(super) imaged: State,
+    /// The state at the end of the lost future.
+    pub(super) lost: State,
+    /// Whether the restore has spared a current replica of each stripe.
+    pub(super) is_witnessed: bool,
+    /// Whether an engine starts as soon as the images boot.
+    pub(super) starts_by_itself: bool,
+    /// The present has attached it, and takes no step that could log a record.
+    pub(super) is_idle: bool,
 }
 
 impl Tracked {
-    pub(super) async fn create(site: &Site, name: &str, stripes: Option<u64>) -> Checked<Tracked> {
-        let size_bytes = Layout::Wide.size_bytes(REGIONS * MIB_BLOCKS);
-        let volume = Volume::create_striped(site, name, size_bytes, 3, stripes).await?;
-        Ok(Tracked {
+    pub(super) fn new(volume: Volume, size_bytes: usize, is_striped: bool) -> Tracked {
+        let (name, image) = (volume.name.clone(), volume.image());
+        Tracked {
             volume,
-            is_striped: stripes.is_some(),
+            is_striped,
             has_schedule: false,
-            snapshots: BTreeSet::new(),
-            contents: BTreeMap::new(),
-            size_bytes,
-            continued: Continued::No,
-        })
-    }
-
-    /// Writes to every stripe.
-    pub(super) async fn overwrite(&self) -> Checked {
-        for mib in 0..REGIONS {
-            self.volume.change(wire::CMD_WRITE, mib * MIB_BLOCKS..(mib + 1) * MIB_BLOCKS).await?;
+            now: State { place: Place::Live, name, image, size_bytes, ..State::default() },
+            imaged: State::default(),
+            lost: State::default(),
+            is_witnessed: false,
+            starts_by_itself: false,
+            is_idle: false,
         }
-        Ok(())
     }
 
-    pub(super) async fn attach(&self, node: usize) -> Checked {
-        self.volume
-            .must("attach_volume", json!({"node": self.volume.site.node_name(node)}))
-            .await?;
-        self.volume.node.set(Some(node));
-        Ok(())
+    /// Lets the client continue from `state`.
+    pub(super) fn enter(&mut self, state: State) {
+        self.volume.name.clone_from(&state.name);
+        self.volume.changed(state.image.clone(), 0);
+        self.volume.node.set(None);
+        self.now = state;
     }
 
-    pub(super) async fn schedule(&self, keep: u64) -> Checked {
-        let schedule = json!({"name": "often", "interval_s": 10, "keep": keep});
-        self.volume.must("set_schedule", schedule).await.map(drop)
-    }
-
-    pub(super) async fn take_snapshot(&mut self, name: &str) -> Checked {
-        self.volume.must("create_snapshot", json!({"name": name})).await?;
-        self.contents.insert(name.to_owned(), self.volume.image());
-        Ok(())
-    }
-
-    pub(super) fn has_grown(&self) -> bool {
-        self.size_bytes > Layout::Wide.size_bytes(REGIONS * MIB_BLOCKS)
-    }
-
-    fn path(&self, snapshot: &str) -> String {
-        format!("{}@{snapshot}", self.volume.name)
-    }
-
-    /// Makes one change that the images' catalogue will not know.
-    pub(super) async fn change(&mut self, world: &World<'_>) -> Checked {
-        let has_old = self.contents.contains_key(OLD);
-        match world.random.index(8) {
-            0..3 => self.take_snapshot(&format!("s{}", serial())).await?,
-            3 if has_old => {
-                self.volume.site.remove("delete_snapshot", &[&self.path(OLD)]).await?;
-                self.contents.remove(OLD);
-            }
-            4 if has_old => self.revert(OLD).await?,
-            5 => {
-                self.size_bytes += MIB;
-                self.volume.must("resize_volume", json!({"size_bytes": self.size_bytes})).await?;
-            }
-            6 => self.back_up().await?,
-            _ => {}
+    /// The state that the volume must have after `choice`. Without a choice, no acknowledged change
+    /// that a disk still has may be missing.
+    pub(super) fn expected(&self, loss: Loss, choice: &Choice) -> Result<&State, &'static str> {
+        let Tracked { now, imaged, lost, .. } = self;
+        match choice {
+            Choice::Current => Ok(now),
+            Choice::Returning(_) => Ok(lost),
+            Choice::Best if loss == Loss::Data && !self.is_witnessed => Ok(imaged),
+            _ if loss != Loss::Both || !self.is_witnessed => Ok(now),
+            _ if !now.exists() => Ok(lost),
+            _ if !lost.has_changed_since(imaged) => Ok(now),
+            _ if !now.has_changed_since(imaged) => Ok(lost),
+            _ => Err("has two histories, but offers no choice between them"),
         }
-        Ok(())
     }
 
-    async fn revert(&self, snapshot: &str) -> Checked {
-        self.volume.detach().await?;
-        self.volume.site.must("revert_snapshot", &[&self.path(snapshot)], NONE).await?;
-        self.volume.changed(self.contents[snapshot].clone(), 0);
-        Ok(())
-    }
-
-    async fn back_up(&self) -> Checked {
-        let (site, name) = (&self.volume.site, format!("b{}", serial()));
-        let create = json!({"sources": [self.volume.name], "name": name});
-        site.must("create_backup", &[TARGET], create).await?;
-        site.wait_backed_up(&self.path(&name)).await
-    }
-
-    /// Checks that the volume has its later size and snapshots again, and can be backed up and reverted.
-    pub(super) async fn audit(&self, world: &World<'_>) -> Checked {
-        let Volume { site, name, id, .. } = &self.volume;
-        self.volume.check().await?;
-        eventually(async || {
-            let (listed, shown) = (self.listed_snapshots().await?, self.volume.show().await?);
-            let (lost, size_bytes) = (&self.snapshots - &listed, number(&shown["size_bytes"]));
-            require!(lost.is_empty(), Progress, "the snapshots {lost:?} of {name} do not return");
-            let is_stale = listed.contains(OLD) && !self.contents.contains_key(OLD);
-            require!(!is_stale, Progress, "a deleted snapshot of {name} stays in the list");
-            require!(
-                size_bytes == self.size_bytes as u64,
-                Progress,
-                "{name} has {size_bytes} bytes"
-            );
-            Ok(())
-        })
-        .await?;
-        if world.random.one_in(2) {
-            self.volume.change(wire::CMD_WRITE, 0..1).await?;
-            self.back_up().await?;
-            let newest = world.download("export", id).await?.map_err(Failure::Bytes)?;
-            History::of(self.volume.image()).check(&format!("the backup of {name}"), &newest)?;
-            site.journal.count("backups compared");
-        }
-        if let Some(snapshot) = world.random.pick(&Vec::from_iter(self.contents.keys())) {
-            self.revert(snapshot).await?;
-            self.volume.check().await?;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn listed_snapshots(&self) -> Checked<BTreeSet<String>> {
-        let all = self.volume.site.get("list_snapshots", &[]).await?;
-        let own = items(&all["snapshots"]).iter().filter(|it| it["volume"] == self.volume.name);
-        Ok(own.map(|it| text(&it["name"]).to_owned()).collect())
+    /// The data of the lost future, with that of the present on the `mixed` stripes.
+    pub(super) fn mix(&self, mixed: &[u64]) -> Image {
+        let (now, lost) = (&self.now.image, &self.lost.image);
+        let source = |at| if mixed.contains(&stripe_of(at)) { now } else { lost };
+        Vec::from_iter((0..now.len().max(lost.len())).map(|at| block(source(at), at))).into()
     }
 }
