@@ -12,6 +12,7 @@ mod booted_images;
 mod chores;
 mod clocks;
 mod coverage;
+mod damaged_drives;
 mod events;
 mod expiry;
 mod failure;

@@ -85,6 +85,12 @@ fn the_trash_and_the_bucket_keep_what_the_model_expects() {
 }
 
 #[test]
+fn reports_and_repairs_agree_with_the_copies_on_damaged_drives() {
+    let run = simulator(None).run(&scenario(2, Event::DamagedDrives, &[])).unwrap();
+    assert_passes(&run, "reports of damaged drives judged");
+}
+
+#[test]
 fn a_start_that_waits_for_a_hung_disk_is_caught() {
     assert_caught(Mutant::HungDiskOpened, "a node does not start", |it, seed| {
         it.run(&scenario(seed, Event::Overlap, &[])).unwrap()

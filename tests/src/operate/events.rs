@@ -25,7 +25,8 @@ impl World<'_> {
             | Event::QuietFaults
             | Event::RestoredImages
             | Event::Membership
-            | Event::Interruptions => {
+            | Event::Interruptions
+            | Event::DamagedDrives => {
                 unreachable!("{event:?} has clusters of its own")
             }
             Event::RecoverEast => self.recover(&self.sites[0], tenants).await,

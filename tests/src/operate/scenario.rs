@@ -71,6 +71,8 @@ pub enum Event {
     Membership,
     /// Short faults begin while changes are in flight in a separate cluster.
     Interruptions,
+    /// Drives of a separate cluster, or single parts of them, are damaged, lost or moved.
+    DamagedDrives,
     /// One node after the other restarts with the program under test.
     #[value(skip)]
     Upgrade,
@@ -145,6 +147,7 @@ impl Scenario {
             (3, Event::RestoredImages),
             (3, Event::Membership),
             (6, Event::Interruptions),
+            (4, Event::DamagedDrives),
         ];
         let events = (0..campaign.phases).map(|_| random.weighted(&weights));
         let events = events.chain([Event::Lasting]).collect();
@@ -215,12 +218,19 @@ impl Scenario {
     /// Whether the event of `phase` has clusters of its own, and runs before the others start.
     pub(super) fn is_separate(&self, phase: u64) -> bool {
         use Event::{
-            BootedImage, Interruptions, Membership, QuietFaults, RestoredImages, Scarcity,
+            BootedImage, DamagedDrives, Interruptions, Membership, QuietFaults, RestoredImages,
+            Scarcity,
         };
         !self.events.is_empty()
             && matches!(
                 self.event(phase),
-                Scarcity | BootedImage | QuietFaults | RestoredImages | Membership | Interruptions
+                Scarcity
+                    | BootedImage
+                    | QuietFaults
+                    | RestoredImages
+                    | Membership
+                    | Interruptions
+                    | DamagedDrives
             )
     }
 

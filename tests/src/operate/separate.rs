@@ -4,7 +4,7 @@ use super::failure::{Checked, require};
 use super::journal::Journal;
 use super::scenario::{EVENT_TENANT, Event, Scenario, Stream};
 use super::world::{TARGET, World};
-use super::{PACED_RAFT, SITES, membership, scarcity, small_node};
+use super::{PACED_RAFT, SITES, damaged_drives, membership, scarcity, small_node};
 use crate::chaos::injector::{FaultInjector, blocking};
 use crate::chaos::{self, Campaign};
 use crate::cluster::{Cluster, Setup};
@@ -40,6 +40,7 @@ pub(super) async fn run(
                 setup.with(membership::FLAGS.into_iter().filter(|_| event == Event::Membership));
             Arc::new(chaos::prepare(&dir.join(SITES[0]), &campaign, setup)?)
         }
+        Event::DamagedDrives => damaged_drives::prepare(&dir, scenario, &random)?,
         Event::Scarcity => prepare(&dir.join(SITES[0]), scenario, scarcity::NODES)?,
         _ => prepare(&dir.join(SITES[0]), scenario, 1)?,
     };
@@ -54,6 +55,7 @@ pub(super) async fn run(
         Event::Interruptions => Box::pin(world.interrupt_changes()).await,
         Event::RestoredImages => Box::pin(world.restore_images()).await,
         Event::Membership => Box::pin(world.change_membership()).await,
+        Event::DamagedDrives => Box::pin(damaged_drives::run(&world)).await,
         _ => Box::pin(world.boot_image()).await,
     };
     if let Err(failure) = outcome {
