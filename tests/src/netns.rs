@@ -175,6 +175,16 @@ impl Network {
         self.nft(node, &format!("add rule inet cut in iifname eth0 {packets} drop"))
     }
 
+    /// Delays the packets between two simulated nodes, for as long as [`Network::drop_at`] would drop them.
+    ///
+    /// # Errors
+    /// The network is real.
+    pub fn delay(&self, a: usize, b: usize, delay_ms: u32) -> Result<()> {
+        [(a, b), (b, a)].into_iter().try_for_each(|(from, to)| {
+            control(&format!("delay {} {delay_ms} ip saddr {}", self.space(to), self.address(from)))
+        })
+    }
+
     /// Sets the bandwidth and the delay of all that a simulated node sends.
     ///
     /// # Errors

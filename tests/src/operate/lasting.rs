@@ -3,11 +3,15 @@
 
 mod caller;
 mod clients;
+mod disks;
+mod handovers;
 mod interruptions;
 mod judge;
 mod pairs;
 mod quiet;
+mod records;
 mod requests;
+mod restarts;
 mod subject;
 mod truth;
 mod upkeep;
@@ -20,7 +24,7 @@ use super::coverage;
 use super::failure::{Checked, Failure, eventually, require, without_deadlines};
 use super::guests;
 use super::layout::MIB;
-use super::sickness::{SickPart, Sickness};
+use super::sickness::{SickPart, Sickness, Variant};
 use super::site::{NONE, Site, items, text};
 use super::tenant::Tenant;
 use super::volume::{Volume, serial, write_at};
@@ -78,6 +82,8 @@ struct Trial<'a> {
     witnessed: RefCell<Value>,
     /// Whether clients write, which a slow disk needs to show.
     has_writes: bool,
+    /// Whether only the fault can delay anything, as in a simulated cluster without tenants.
+    is_exact: bool,
     /// The time for which requests start and reports are judged.
     hold: Duration,
     began: Cell<Instant>,
@@ -97,7 +103,7 @@ impl<'a> Trial<'a> {
         let leader = node_index(text(&site.get("status", &[]).await?["cluster"]["leader"]));
         let guests = site.injector.cluster.guests();
         let node = match (kind, leader) {
-            _ if kind.can_hit_guest() && random.one_in(3) => {
+            _ if kind.can_hit_guest() && random.one_in(if kind.is_of_link() { 2 } else { 3 }) => {
                 guests.start + random.index(guests.len())
             }
             (Sickness::DeadLeader, Some(leader)) => leader,
@@ -114,7 +120,7 @@ impl<'a> Trial<'a> {
             _ if may_serve && random.one_in(2) => node,
             _ => (node + nodes - 1) % nodes,
         };
-        let part = SickPart { kind, node, engine, nodes };
+        let part = SickPart { kind, variant: Variant::Plain, node, engine, nodes };
         Ok(Trial {
             world,
             site,
@@ -123,6 +129,7 @@ impl<'a> Trial<'a> {
             leader: leader.into(),
             witnessed: RefCell::default(),
             has_writes: true,
+            is_exact: false,
             hold,
             began: Instant::now().into(),
             repaired: None.into(),
@@ -320,6 +327,14 @@ impl<'a> Trial<'a> {
         self.age() < self.hold
     }
 
+    /// Draws one of the fault's variants.
+    fn varied(self) -> Self {
+        let variant = self.world.random.pick(self.part.kind.variants()).copied();
+        let part = SickPart { variant: variant.unwrap_or(Variant::Plain), ..self.part };
+        let witness = (0..part.nodes).find(|it| !part.touches(*it)).unwrap_or(part.engine);
+        Self { part, witness, ..self }
+    }
+
     fn running_nodes(&self) -> Vec<usize> {
         (0..self.site.injector.cluster.guests().end).filter(|it| self.part.runs(*it)).collect()
     }
@@ -346,8 +361,13 @@ impl<'a> Trial<'a> {
             None => false,
         };
         let answer = Answer { sent, took, error: explanation.as_deref(), is_blocked };
+        let promise = coverage::operation(id).promise;
+        // A comparison tries every replica.
+        let is_late = self.is_exact
+            && *id != "verify_volume"
+            && judge::waits_needlessly(self.part, promise, involved, took);
         if let Some(verdict) =
-            judge::answer(self.part, coverage::operation(id).promise, involved, answer)
+            judge::answer(self.part, promise, involved, answer).or(is_late.then_some(Verdict::Late))
         {
             let what = error.map(ToString::to_string).or(explanation).unwrap_or(args.join(" "));
             let (asked, volume) = (node_name(involved.asked), &involved.volume);
@@ -392,9 +412,13 @@ impl fmt::Display for Trial<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nodes = self.part.touched();
         let nodes = Vec::from_iter(nodes.map(node_name)).join(" and ");
+        let variant = match self.part.variant {
+            Variant::Plain => String::new(),
+            other => format!(" ({other:?})"),
+        };
         write!(
             f,
-            "{}{}{nodes}",
+            "{}{variant}{}{nodes}",
             spelling(&self.part.kind),
             if nodes.is_empty() { "" } else { " at " }
         )

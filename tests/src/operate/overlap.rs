@@ -1,14 +1,16 @@
 //! Lets two lasting faults overlap, and restarts a node meanwhile. The repair of one fault may need the
 //! part that the other has broken, and a start meets a fault in other code than a running node does.
 
+use super::coverage;
 use super::failure::{Checked, Failure, require};
 use super::layout::MIB;
 use super::model;
-use super::sickness::{SickPart, Sickness};
+use super::sickness::{SickPart, Sickness, Variant};
 use super::site::{NONE, Site};
 use super::volume::{Volume, serial, write_at};
 use super::world::World;
 use crate::chaos::injector::blocking;
+use crate::cluster::api::ApiError;
 use crate::nbd::Connection;
 use Sickness::{
     CleanStop, DeadNode, FailedDisk, FrozenFollower, FullDataDirectory, HungDisk, HungLink,
@@ -27,6 +29,8 @@ const WRITE_MAX: Duration = Duration::from_secs(30);
 /// A start waits up to 10 s for a disk to answer, and 40 s for its log.
 const START_MAX: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(500);
+/// A healthy node passes all stages of its start within a few of these.
+const START_PAUSE: Duration = Duration::from_millis(40);
 
 /// The faults that leave a node's replicas working, and those that cost one.
 const OF_CONTROL: [Sickness; 3] = [HungMetadata, FullDataDirectory, StalledLog];
@@ -62,8 +66,9 @@ impl World<'_> {
         pairs.retain(|pair| nodes >= 3 && !pair.iter().any(|it| it.follows_writes()));
         for [own, other] in (0..ROUNDS).filter_map(|_| random.pick(&pairs).copied()) {
             let engine = random.index(nodes);
-            let mut parts = [(own, engine), (other, (engine + 1) % nodes)]
-                .map(|(kind, node)| SickPart { kind, node, engine, nodes });
+            let mut parts = [(own, engine), (other, (engine + 1) % nodes)].map(|(kind, node)| {
+                SickPart { kind, variant: Variant::Plain, node, engine, nodes }
+            });
             // Mostly, the replica fails when the control plane is sick already.
             let is_reversed = random.one_in(4);
             parts.sort_by_key(|it| OF_CONTROL.contains(&it.kind) == is_reversed);
@@ -159,19 +164,43 @@ pub(super) async fn restart(site: &Site, node: usize, volume: &str, what: &str) 
             Progress,
             "a node does not start: {path}, under {what}"
         );
-        let denial = site
-            .call_at(node, "show_volume", &[volume], NONE)
-            .await
-            .err()
-            .filter(|it| it.status == 404);
-        require!(
-            denial.is_none(),
-            Truth,
-            "a starting node denies a volume under {what}: {denial:?}"
-        );
-        sleep(PAUSE).await;
+        probe_start(site, node, volume, what).await?;
+        sleep(START_PAUSE.max(began.elapsed() / 8)).await;
     }
     Ok(())
+}
+
+/// A node admits changes exactly from when it is ready. Returns the error of a change that it has refused
+/// before that.
+pub(super) async fn probe_start(
+    site: &Site,
+    node: usize,
+    volume: &str,
+    what: &str,
+) -> Checked<Option<ApiError>> {
+    // These changes name an object that does not exist, so they are harmless.
+    let changes = holdfast_api::operations::all()
+        .filter(|it| !coverage::is_read(it) && it.route.path.contains('{'));
+    let changes = Vec::from_iter(changes);
+    let change = changes[serial() as usize % changes.len()];
+    let args = vec!["absent"; coverage::parameters(change).count()];
+    let ask = async |id, args: &[&str]| site.call_at(node, id, args, NONE).await.err();
+    let was_ready = ask("readyz", &[]).await.is_none();
+    let volume = [volume];
+    let (denial, error) = tokio::join!(ask("show_volume", &volume), ask(change.id, &args));
+    require!(
+        denial.as_ref().is_none_or(|it| it.status != 404),
+        Truth,
+        "a starting node denies a volume under {what}: {denial:?}"
+    );
+    let is_consistent = match &error {
+        Some(it) if it.status == 0 => return Ok(None),
+        Some(it) if it.is("starting") => !was_ready,
+        _ => !ask("readyz", &[]).await.is_some_and(|it| it.is("starting")),
+    };
+    require!(is_consistent, Truth, "readyz contradicts {} under {what}: {error:?}", change.id);
+    site.journal.count("starts probed");
+    Ok(error.filter(|it| it.is("starting")))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use crate::chaos::injector::{FaultEdge, FaultInjector};
 use crate::cluster::{Cluster, PEER_PORT};
 use crate::netns::LARGE_PACKETS;
 use crate::s3::{Faults, S3Server};
-use crate::simulation::is_simulated;
+use crate::simulation::{control, is_simulated};
 use crate::small_disk::SmallDisk;
 use crate::{Error, Result, command, tools};
 use std::fs;
@@ -14,6 +14,9 @@ use std::path::{Path, PathBuf};
 /// A disk falls sick after this many writes, which suffice for its node to start.
 pub(super) const HEALTHY_WRITES: usize = 1000;
 const METADATA_DISK_BYTES: u64 = 128 << 20;
+/// The delays of a link in each direction. Only the second exceeds a probe's timeout.
+const DISTANT_MS: u32 = 15;
+const CONGESTED_MS: u32 = 700;
 
 /// A fault of one part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -66,7 +69,40 @@ pub enum Sickness {
     LostKeys,
 }
 
+/// A form of a [`Sickness`] that the product treats in its own way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Variant {
+    Plain,
+    /// The disk still completes writes.
+    OnlyReads,
+    /// The disk or the link takes about 30 ms, which breaks nothing.
+    Mild,
+    /// The disk of the next node is slow too.
+    TwoDisks,
+    /// The link delivers all packets, but too late for a probe.
+    Congested,
+    /// The link drops the packets above this size in both directions.
+    Mtu(u32),
+    /// The audit log's file system is frozen, and the log reader works.
+    HungAudit,
+    /// The audit log's file can be neither written nor read, and the log reader works.
+    RefusingAudit,
+}
+
 impl Sickness {
+    pub(super) fn variants(self) -> &'static [Variant] {
+        use Variant::{Congested, HungAudit, Mild, Mtu, OnlyReads, Plain, RefusingAudit, TwoDisks};
+        match self {
+            Self::StalledLog => &[Plain, HungAudit, RefusingAudit],
+            Self::LargePackets => &[Plain, Plain, Mtu(700), Mtu(1400)],
+            _ if !is_simulated() => &[Plain],
+            Self::HungDisk => &[Plain, Plain, Plain, OnlyReads],
+            Self::SlowDisk => &[Plain, Mild, TwoDisks],
+            Self::HungLink => &[Plain, Plain, Mild, Congested],
+            _ => &[Plain],
+        }
+    }
+
     /// Whether the fault begins after [`HEALTHY_WRITES`], and ends only with its node's process.
     /// A simulated drive falls sick at once instead, and for reads too.
     pub(super) fn follows_writes(self) -> bool {
@@ -135,6 +171,7 @@ impl Sickness {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SickPart {
     pub(super) kind: Sickness,
+    pub(super) variant: Variant,
     /// A storage node or a guest.
     pub(super) node: usize,
     /// The storage node that serves the canary, and the other end of a sick link.
@@ -148,6 +185,7 @@ impl SickPart {
         let count = match self.kind {
             Sickness::LostMetadataQuorum => self.nodes / 2 + 1,
             Sickness::LostKeys => self.nodes,
+            _ if self.variant == Variant::TwoDisks => 2,
             kind => usize::from(!kind.is_of_bucket()),
         };
         (0..count)
@@ -163,10 +201,21 @@ impl SickPart {
         self.node > self.nodes
     }
 
+    pub(super) fn is_of_audit(self) -> bool {
+        matches!(self.variant, Variant::HungAudit | Variant::RefusingAudit)
+    }
+
+    /// Whether the part answers some requests, or answers late, so that no node can stop waiting for it.
+    pub(super) fn is_halfway(self) -> bool {
+        self.kind == Sickness::SlowDisk
+            || matches!(self.variant, Variant::OnlyReads | Variant::Congested)
+    }
+
     /// The directory that needs a file system of its own.
     fn moved_dir(self, cluster: &Cluster) -> Option<PathBuf> {
         match self.kind {
             Sickness::HungMetadata => Some(cluster.dir(self.node).join("meta")),
+            _ if self.variant == Variant::HungAudit => Some(cluster.dir(self.node).join("audit")),
             kind if kind.stops_store() => Some(cluster.dir(self.node).to_owned()),
             _ => None,
         }
@@ -182,6 +231,17 @@ impl SickPart {
         })
     }
 
+    /// Puts a directory in the place of the audit log's file.
+    fn block_audit_log(self, cluster: &Cluster, blocks: bool) -> Result<()> {
+        let usual = cluster.dir(self.node).join("audit/changes.0.jsonl");
+        let hidden = usual.with_extension("hidden");
+        let moved = match blocks {
+            true => fs::rename(&usual, hidden).and_then(|()| fs::create_dir(usual)),
+            false => fs::remove_dir(&usual).and_then(|()| fs::rename(hidden, usual)),
+        };
+        moved.map_err(Error::io("exchange the audit log"))
+    }
+
     /// Restarts the node if the fault needs that. Returns the file system to which its files have
     /// moved, if any.
     pub(super) fn prepare(self, injector: &FaultInjector) -> Result<Option<SmallDisk>> {
@@ -191,7 +251,7 @@ impl SickPart {
             Sickness::HungDisk => Some(format!("slow-write={later},hold=100000000")),
             Sickness::SlowDisk => Some(format!("slow-write={later},hold=1000")),
             Sickness::FailedDisk => Some(format!("eio-write={later}")),
-            kind if kind.stops_store() => None,
+            _ if self.moved_dir(cluster).is_some() => None,
             _ => return Ok(None),
         };
         injector.stop(self.node)?;
@@ -225,10 +285,28 @@ impl SickPart {
         };
         let mut others = (0..cluster.guests().end).filter(|it| *it != self.node);
         let inject = |fault| injector.apply_edge(&fault, FaultEdge::Begins);
+        match self.variant {
+            Variant::Plain | Variant::TwoDisks => {}
+            Variant::OnlyReads => {
+                return injector.with_disk(self.node, |it| set_health(it.path(), "unreadable"));
+            }
+            Variant::Mild if self.kind.is_of_disk() => {
+                return injector.with_disk(self.node, |it| set_health(it.path(), "sluggish"));
+            }
+            Variant::Mild => return network.delay(self.engine, self.node, DISTANT_MS),
+            Variant::Congested => return network.delay(self.engine, self.node, CONGESTED_MS),
+            Variant::Mtu(bytes) => {
+                let packets = format!("meta length > {bytes}");
+                drop_between(self.node, self.engine, &packets)?;
+                return drop_between(self.engine, self.node, &packets);
+            }
+            Variant::HungAudit => return disk.map_or(Ok(()), SmallDisk::freeze),
+            Variant::RefusingAudit => return self.block_audit_log(cluster, true),
+        }
         match self.kind {
             Sickness::HungDisk if is_simulated() => injector.with_disk(self.node, SmallDisk::hang),
             Sickness::SlowDisk if is_simulated() => {
-                injector.with_disk(self.node, SmallDisk::slow_down)
+                self.sick_nodes().try_for_each(|it| injector.with_disk(it, SmallDisk::slow_down))
             }
             Sickness::FailedDisk if is_simulated() => {
                 injector.with_disk(self.node, SmallDisk::fail)
@@ -270,12 +348,13 @@ impl SickPart {
         disk: Option<&SmallDisk>,
     ) -> Result<()> {
         match (self.kind, disk) {
-            (kind, Some(disk)) if kind.freezes_files() => disk.thaw()?,
+            (kind, Some(disk)) if kind.freezes_files() || self.is_of_audit() => disk.thaw()?,
+            _ if self.is_of_audit() => self.block_audit_log(&injector.cluster, false)?,
             (Sickness::FullDataDirectory, Some(disk)) => disk.undo_fill()?,
             (kind, _) if kind.is_of_keys() => self.hide_keys(&injector.cluster, false)?,
             (kind, _) if kind.follows_writes() => injector.kill(self.node)?,
             (Sickness::HungDisk | Sickness::SlowDisk, _) => {
-                injector.with_disk(self.node, SmallDisk::thaw)?
+                self.sick_nodes().try_for_each(|it| injector.with_disk(it, SmallDisk::thaw))?
             }
             (Sickness::FailedDisk, _) => {
                 injector.kill(self.node)?;
@@ -298,6 +377,11 @@ impl SickPart {
         move_dir(&disk.disk(), &dir)?;
         injector.start(self.node, None)
     }
+}
+
+/// Sets the health of the simulated drive that holds `path`.
+pub(super) fn set_health(path: &Path, health: &str) -> Result<()> {
+    control(&format!("drive {} {health}", path.display()))
 }
 
 /// Moves a directory between file systems.

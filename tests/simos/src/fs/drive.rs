@@ -7,12 +7,18 @@ use holdfast_types::Rng;
 const LATENCY: Nanos = 100 * MICROSECOND;
 /// A slow drive takes about half a second for a request.
 const SLOWDOWN: u64 = 3000;
+/// A sluggish drive takes about 30 ms.
+const MILD_SLOWDOWN: u64 = 200;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
     Working,
     /// Each request takes [`SLOWDOWN`] times as long.
     Slow,
+    /// Each request takes [`MILD_SLOWDOWN`] times as long.
+    Sluggish,
+    /// Direct reads wait.
+    Unreadable,
     /// Changes wait, as after fsfreeze(8).
     Frozen,
     /// Changes and direct reads wait.
@@ -59,7 +65,11 @@ impl Drive {
         let turn =
             (SECOND / self.caps.requests).max(bytes.saturating_mul(SECOND) / self.caps.bytes);
         self.busy_until = self.busy_until.max(now) + turn;
-        let factor = if self.health == Health::Slow { SLOWDOWN } else { 1 };
+        let factor = match self.health {
+            Health::Slow => SLOWDOWN,
+            Health::Sluggish => MILD_SLOWDOWN,
+            _ => 1,
+        };
         self.busy_until + factor * (LATENCY + rng.below(LATENCY))
     }
 }

@@ -5,10 +5,11 @@
 //! | `machine NAME SWITCH ADDRESS` | Adds a machine, whose namespace is `/run/netns/NAME`. |
 //! | `link NAME BYTES_PER_S DELAY_US` | Limits what the machine sends. |
 //! | `drop NAME MATCH...`, `pass NAME` | Adds a rule to its packet filter, or removes all. |
+//! | `delay NAME DELAY_MS MATCH...` | Adds a rule that holds packets back instead. |
 //! | `clock NAME OFFSET_S` | Sets the error of its wall clock. |
 //! | `mount PATH BYTES`, `unmount PATH` | Adds or discards a drive. |
 //! | `cap PATH REQUESTS_PER_S BYTES_PER_S` | Limits the drive that holds the path. |
-//! | `drive PATH working\|slow\|frozen\|hung\|failed` | Sets that drive's health. |
+//! | `drive PATH working\|slow\|sluggish\|unreadable\|frozen\|hung\|failed` | Sets that drive's health. |
 //! | `power-cut PID` | Kills a process, which loses unflushed writes and closes no TCP connection. |
 
 use super::descriptors::Object;
@@ -17,7 +18,7 @@ use crate::fs::drive::{Caps, Health};
 use crate::fs::{Device, DriveId, Node};
 use crate::net::filter::Rule;
 use crate::net::links::{Link, Machine};
-use crate::units::{MICROSECOND, SECOND};
+use crate::units::{MICROSECOND, MILLISECOND, SECOND};
 use rustix::io::{Errno, Result};
 use std::num::NonZeroU64;
 use std::str::FromStr;
@@ -55,6 +56,11 @@ impl Kernel {
             ["drop", name, ref matches @ ..] => {
                 self.machine(name)?.rules.push(Rule::parse(matches).ok_or(Errno::INVAL)?)
             }
+            ["delay", name, delay_ms, ref matches @ ..] => {
+                let mut rule = Rule::parse(matches).ok_or(Errno::INVAL)?;
+                rule.delay = Some(u64::from(parse::<u32>(delay_ms)?) * MILLISECOND);
+                self.machine(name)?.rules.push(rule);
+            }
             ["pass", name] => self.machine(name)?.rules.clear(),
             ["clock", name, offset_s] => {
                 self.machine(name)?.clock_offset_ns =
@@ -72,6 +78,8 @@ impl Kernel {
                 self.tree.drives[drive].health = match health {
                     "working" => Health::Working,
                     "slow" => Health::Slow,
+                    "sluggish" => Health::Sluggish,
+                    "unreadable" => Health::Unreadable,
                     "frozen" => Health::Frozen,
                     "hung" => Health::Hung,
                     "failed" => Health::Failed,

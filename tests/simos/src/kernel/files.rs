@@ -8,28 +8,37 @@ use crate::host::{clock, memory};
 use libc::c_int;
 use rustix::io::{Errno, Result};
 
+#[derive(Clone, Copy)]
+enum Access {
+    Read,
+    Change,
+    Completion,
+}
+
 impl Kernel {
-    fn await_health(&mut self, inode: InodeId, changes: bool) -> Outcome<()> {
+    fn await_health(&mut self, inode: InodeId, access: Access) -> Outcome<()> {
         let drive = self.tree.inodes[inode].drive;
-        match (self.tree.drives[drive].health, changes) {
-            (Health::Working | Health::Slow, _) | (Health::Frozen, false) => Ok(()),
+        match (self.tree.drives[drive].health, access) {
             (Health::Failed, _) => Err(Errno::IO.into()),
-            (Health::Frozen | Health::Hung, _) => {
+            (Health::Hung, _)
+            | (Health::Frozen, Access::Change)
+            | (Health::Unreadable, Access::Read) => {
                 self.progress().deadline = None;
                 self.wait(&[Channel::Drive(drive)])
             }
+            _ => Ok(()),
         }
     }
 
     /// Waits until an inode's drive allows a change, and dates it.
     pub(super) fn modify(&mut self, inode: InodeId) -> Outcome<()> {
-        self.await_health(inode, true)?;
+        self.await_health(inode, Access::Change)?;
         self.tree.inodes[inode].modified = clock::read(libc::CLOCK_REALTIME);
         Ok(())
     }
 
     fn await_request(&mut self, inode: InodeId, bytes: u64) -> Outcome<()> {
-        self.await_health(inode, false)?;
+        self.await_health(inode, Access::Completion)?;
         if self.progress().deadline.is_none() {
             let drive = &mut self.tree.drives[self.tree.inodes[inode].drive];
             self.progress().deadline = Some(drive.enqueue(clock::now(), bytes, &mut self.rng));
@@ -45,6 +54,7 @@ impl Kernel {
         len: u64,
     ) -> Outcome<Vec<u8>> {
         if has(self.files[file].flags, libc::O_DIRECT) {
+            self.await_health(inode, Access::Read)?;
             self.await_request(inode, len)?;
         }
         Ok(self.tree.contents(inode)?.0.read(offset, len))

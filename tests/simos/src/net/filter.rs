@@ -1,7 +1,8 @@
-//! Rules that drop packets, in the part of the syntax of nft(8) that the tests use on real machines.
+//! Rules that drop or delay packets, in the part of the syntax of nft(8) that the tests use on real machines.
 
 use super::Packet;
 use super::tcp::Segment;
+use crate::units::Nanos;
 use std::net::Ipv4Addr;
 
 enum Match {
@@ -12,8 +13,12 @@ enum Match {
     OpensConnection,
 }
 
-/// Drops the packets that satisfy all of its matches.
-pub(crate) struct Rule(Vec<Match>);
+/// Applies to the packets that satisfy all of its matches.
+pub(crate) struct Rule {
+    matches: Vec<Match>,
+    /// Without a delay, the rule drops them.
+    pub(crate) delay: Option<Nanos>,
+}
 
 impl Rule {
     pub(crate) fn parse(mut words: &[&str]) -> Option<Rule> {
@@ -34,11 +39,11 @@ impl Rule {
             matches.push(found);
             words = rest;
         }
-        Some(Rule(matches))
+        Some(Rule { matches, delay: None })
     }
 
-    pub(super) fn drops(&self, packet: &Packet) -> bool {
-        self.0.iter().all(|it| match it {
+    pub(super) fn applies_to(&self, packet: &Packet) -> bool {
+        self.matches.iter().all(|it| match it {
             Match::Source(address) => packet.flow.remote.ip() == address,
             Match::SourcePort(port) => packet.flow.remote.port() == *port,
             Match::DestinationPort(port) => packet.flow.local.port() == *port,

@@ -77,16 +77,17 @@ impl Network {
             largest_bytes: HEADER_BYTES + bytes.min(segment_bytes),
             segment,
         };
+        let rule = self.machines[machine].rules.iter().find(|it| it.applies_to(&packet));
         if machine == flow.machine {
             self.agenda.add(self.now + LOOPBACK_DELAY, Event::Arrival(packet));
-        } else if !self.machines[machine].rules.iter().any(|rule| rule.drops(&packet)) {
+        } else if let Some(held) = rule.map_or(Some(0), |it| it.delay) {
             let sender = &mut self.machines[flow.machine];
             let Link { bytes_per_s, delay } = sender.link;
             sender.busy_until = sender.busy_until.max(self.now)
                 + u64::from(HEADER_BYTES + bytes) * SECOND / bytes_per_s;
             sender.last_arrival =
                 sender.last_arrival.max(sender.busy_until + delay + self.rng.below(delay / 2 + 1));
-            self.agenda.add(sender.last_arrival, Event::Arrival(packet));
+            self.agenda.add(sender.last_arrival + held, Event::Arrival(packet));
         }
     }
 

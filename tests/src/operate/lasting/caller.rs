@@ -84,8 +84,8 @@ impl<'a> Caller<'a> {
         Ok(all)
     }
 
-    async fn new(trial: &'a Trial<'a>, subject: Option<&'a Subject>) -> Checked<Self> {
-        let mut caller = Caller {
+    pub(super) fn without_objects(trial: &'a Trial<'a>, subject: Option<&'a Subject>) -> Self {
+        Caller {
             trial,
             subject,
             random: trial.world.random.fork(),
@@ -94,7 +94,11 @@ impl<'a> Caller<'a> {
             never_created: Vec::new(),
             created: Vec::new(),
             is_in_doubt: false,
-        };
+        }
+    }
+
+    async fn new(trial: &'a Trial<'a>, subject: Option<&'a Subject>) -> Checked<Self> {
+        let mut caller = Self::without_objects(trial, subject);
         let shown = caller.look().await?;
         for _ in 0..FIRST_OBJECTS {
             let mut creations = caller.menu(&shown);
@@ -108,7 +112,12 @@ impl<'a> Caller<'a> {
     }
 
     pub(super) async fn run(&mut self) -> Checked {
-        while self.trial.lasts() {
+        self.run_until(self.trial.hold).await
+    }
+
+    /// Starts requests until the fault has this age.
+    pub(super) async fn run_until(&mut self, age: Duration) -> Checked {
+        while self.trial.age() < age {
             sleep(self.subject.map_or(CLUSTER_PAUSE, |_| VOLUME_PAUSE)).await;
             let shown = self.look().await?;
             self.check_settings(&shown);

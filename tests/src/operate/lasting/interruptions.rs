@@ -14,9 +14,9 @@ use crate::nbd::Connection;
 use crate::operate::coverage;
 use crate::operate::failure::{Checked, eventually};
 use crate::operate::layout::MIB;
-use crate::operate::model::History;
+use crate::operate::model::{History, now_ms};
 use crate::operate::sickness::Sickness;
-use crate::operate::site::{NONE, Site};
+use crate::operate::site::{NONE, Site, items};
 use crate::operate::volume::Volume;
 use crate::operate::world::World;
 use crate::simulation::is_simulated;
@@ -61,9 +61,12 @@ impl World<'_> {
         Volume::create(site, VOLUME, MIB, site.replicas()).await?;
         let mut kinds = Sickness::value_variants().to_vec();
         kinds.retain(|it| it.can_be_short(is_simulated()));
+        // Only these faults let a proposal time out and take effect later.
+        kinds.extend([Sickness::HungMetadata, Sickness::LostMetadataQuorum, Sickness::LostQuorum]);
         let drawn = (0..KINDS).filter_map(|_| self.random.pick(&kinds).copied()).collect();
         for kind in self.scenario.chosen_sicknesses().unwrap_or(drawn) {
-            Box::pin(Trial::plan(self, site, kind, Duration::ZERO).await?.interrupt()).await?;
+            Box::pin(Trial::plan(self, site, kind, Duration::ZERO).await?.varied().interrupt())
+                .await?;
         }
         Ok(())
     }
@@ -71,7 +74,7 @@ impl World<'_> {
 
 impl Trial<'_> {
     async fn interrupt(&self) -> Checked {
-        let site = self.site;
+        let (site, prepared_ms) = (self.site, now_ms());
         println!("  short fault: {self}");
         let subjects = self.create_subjects(Kind::value_variants()).await?;
         let mut callers = Caller::of_all(self, &subjects).await?;
@@ -85,13 +88,33 @@ impl Trial<'_> {
             let (changes, ended) = tokio::join!(changes, self.come_and_go(onset, &disk));
             sleep_until((ended? + DETECTION_MAX).into()).await;
             site.wait_healthy().await?;
+            self.check_intents().await?;
             let changes = changes.into_iter().collect::<Checked<Vec<_>>>()?;
             try_join_all(callers.iter_mut().zip(changes).map(|(it, change)| it.resume(change)))
                 .await?;
         }
-        self.wait_blameless().await?;
+        self.check_aftermath(prepared_ms).await?;
         try_join_all(callers.iter_mut().map(Caller::audit)).await?;
         self.clean_up(disk).await
+    }
+
+    /// A node abandons its failed snapshots at once. Those of a node that has stopped stay for 90 s.
+    async fn check_intents(&self) -> Checked {
+        let kind = self.part.kind;
+        if kind == Sickness::FailedDisk || kind.is_of_process() && kind != Sickness::FrozenFollower
+        {
+            return Ok(());
+        }
+        let all = self.observe("list_snapshots", &[]).await?;
+        for it in items(&all["snapshots"]).iter().filter(|it| it["state"] == "creating") {
+            // A schedule may be taking a snapshot right now.
+            sleep(DETECTION_MAX / 2).await;
+            if items(&self.observe("list_snapshots", &[]).await?["snapshots"]).contains(it) {
+                self.convict(Verdict::Leftover, "a snapshot", &format!("{it} stays unfinished"));
+            }
+        }
+        self.site.journal.count("intents compared");
+        Ok(())
     }
 
     /// Returns the time at which the repair was complete.

@@ -4,8 +4,8 @@ use super::requests::{Object, Request};
 use super::subject::{ARRIVING, users};
 use super::truth::{Involved, Placement, node_index, node_name};
 use crate::cluster::api::ApiError;
-use crate::operate::sickness::{SickPart, Sickness};
-use crate::operate::site::{items, text};
+use crate::operate::sickness::{SickPart, Sickness, Variant};
+use crate::operate::site::{items, number, text};
 use crate::operate::world::TARGET;
 use holdfast_api::operation::Promise;
 use serde_json::Value;
@@ -19,6 +19,8 @@ const MISTAKE_MAX: Duration = Duration::from_secs(10);
 const NAMING_MAX: Duration = Duration::from_secs(60);
 /// The leader tries a target once a minute, and an attempt has its own timeout.
 const TARGET_NAMING_MAX: Duration = Duration::from_secs(130);
+/// The time for a request in a quiet cluster, which may wait out a sick replica twice, but no timeout.
+const PROMPT_MAX: Duration = Duration::from_secs(15);
 /// The causes that call a part sick. The others describe consequences, such as a rebuild.
 const BLAMES: [&str; 9] = [
     "node-down",
@@ -61,14 +63,19 @@ pub(super) enum Verdict {
     Unaudited,
     /// Upkeep neither ends nor says what it waits for.
     Stuck,
+    /// A new replica is on a sick disk or node.
+    Misplaced,
+    /// An event, a listing or a command says something untrue.
+    Misreported,
     /// A node exceeds its memory budget.
     OverBudget,
 }
 
 impl Verdict {
-    /// How long a report may deserve this verdict.
-    pub(super) fn tolerance(self, kind: Sickness) -> Duration {
+    /// How long a report may deserve this verdict. With `is_exact`, nothing but the fault delays it.
+    pub(super) fn tolerance(self, kind: Sickness, is_exact: bool) -> Duration {
         match self {
+            Self::Unreported if is_exact => NAMING_MAX / 2,
             Self::Unreported | Self::FalseHealth if kind.is_of_bucket() => TARGET_NAMING_MAX,
             Self::Unreported | Self::FalseHealth | Self::FalseAlarm => NAMING_MAX,
             _ => MISTAKE_MAX,
@@ -107,6 +114,19 @@ pub(super) fn answer(
         return Some(Verdict::NeedlessFailure);
     }
     (!names_fault(part, involved.asked, error)).then_some(Verdict::UnnamedFault)
+}
+
+/// Whether a request has waited for a sick disk or link that it does not need. Many requests do wait
+/// for a node without the metadata to confirm them, although they succeed without it.
+pub(super) fn waits_needlessly(
+    part: SickPart,
+    promise: Promise,
+    involved: &Involved,
+    took: Duration,
+) -> bool {
+    let is_needed = promise.dependencies.iter().any(|it| part.breaks(*it, involved));
+    let is_avoidable = part.has_metadata(part.node) && !part.is_halfway() && !part.is_of_guest();
+    took > PROMPT_MAX && is_avoidable && !is_needed
 }
 
 /// Whether an error puts the blame on the request or on the program, where only a fault can have it.
@@ -176,6 +196,13 @@ fn is_at_fault(part: SickPart, condition: &Value) -> bool {
 fn is_named_by(part: SickPart, condition: &Value) -> bool {
     let (cause, summary) = (text(&condition["cause"]), text(&condition["summary"]));
     let fits = match part.kind {
+        Sickness::StalledLog if part.is_of_audit() => {
+            cause == "dependency" && summary.contains("data directory")
+        }
+        Sickness::HungLink if part.variant == Variant::Mild => cause == "slow-network",
+        Sickness::HungLink if part.variant == Variant::Congested => {
+            matches!(cause, "slow-network" | "network-partition")
+        }
         Sickness::GoneBucket | Sickness::HungBucket => return cause == "backup-target",
         Sickness::HungDisk | Sickness::SlowDisk => cause == "slow-disk",
         Sickness::FailedDisk => cause == "disk-failed",
@@ -199,11 +226,22 @@ pub(super) fn must_report(part: SickPart, has_writes: bool, status: &Value) -> b
     let is_in_use = items(&status["volumes"])
         .iter()
         .any(|it| users(it).contains(&part.node) || Placement::of(it).engine == Some(part.node));
+    let is_written = |node| {
+        let mut attached = items(&status["volumes"])
+            .iter()
+            .filter(|it| !users(it).is_empty() && number(&it["stripes"]) < 2);
+        attached.any(|it| Placement::of(it).voters[0].contains(&node))
+    };
     let leader = node_index(text(&status["cluster"]["leader"]));
     match part.kind {
         // A node needs no wrapping key until it has to serve an encrypted volume.
         kind if kind.is_of_keys() => false,
+        Sickness::SlowDisk if part.variant == Variant::TwoDisks => {
+            has_writes && part.sick_nodes().all(is_written)
+        }
         Sickness::SlowDisk => has_writes,
+        // A disk that completes writes is not hung, and only `explain` measures round trips.
+        _ if matches!(part.variant, Variant::OnlyReads | Variant::Mild) => false,
         // A restricted node only logs its detours, and an idle compute node talks only to the leader.
         kind if kind.is_of_link() && part.is_of_restricted() => false,
         Sickness::HungLink | Sickness::OneWayLink | Sickness::LargePackets
@@ -226,7 +264,12 @@ pub(super) fn conditions(
     let is_effect = |it: &Value| it["cause"] == "replica-behind" && is_at_fault(part, it);
     let mistakes = all.iter().filter(|it| is_blame(it) && !is_effect(it) && !is_named_by(part, it));
     let mut found: Vec<_> = mistakes.map(|it| (Verdict::WrongBlame, describe(it))).collect();
-    if must_report && !all.iter().any(|it| is_named_by(part, it)) {
+    let mut named = all.iter().filter(|it| is_named_by(part, it));
+    let is_complete = match part.kind.is_of_disk() || part.kind.is_of_process() {
+        true => part.sick_nodes().all(|node| named.clone().any(|it| it["node"] == node_name(node))),
+        false => named.next().is_some(),
+    };
+    if must_report && !is_complete {
         let causes = all.iter().filter(|it| it["subject"]["kind"] != "volume").map(describe);
         found.push((Verdict::Unreported, format!("it has only {:?}", Vec::from_iter(causes))));
     }
@@ -378,7 +421,7 @@ mod tests {
     use serde_json::json;
 
     fn at_node2(kind: Sickness) -> SickPart {
-        SickPart { kind, node: 1, engine: 0, nodes: 3 }
+        SickPart { kind, variant: Variant::Plain, node: 1, engine: 0, nodes: 3 }
     }
 
     fn volume(voters: &[usize]) -> Value {

@@ -1,6 +1,6 @@
 //! What a fault breaks and what it leaves healthy, according to the manual. This does no I/O.
 
-use crate::operate::sickness::{SickPart, Sickness};
+use crate::operate::sickness::{SickPart, Sickness, Variant};
 use crate::operate::site::{items, number, text};
 use holdfast_api::operation::Dependency;
 use serde_json::Value;
@@ -103,7 +103,11 @@ impl SickPart {
 
     /// Whether the sick link joins these two nodes.
     fn is_between(self, a: usize, b: usize) -> bool {
-        self.kind.is_of_link() && a != b && self.touches(a) && self.touches(b)
+        self.kind.is_of_link()
+            && self.variant != Variant::Mild
+            && a != b
+            && self.touches(a)
+            && self.touches(b)
     }
 
     pub(super) fn runs(self, node: usize) -> bool {
@@ -143,7 +147,7 @@ impl SickPart {
     }
 
     fn has_disk(self, node: usize) -> bool {
-        !(self.kind.is_of_disk() && self.is_sick(node))
+        !(self.kind.is_of_disk() && self.is_sick(node)) || self.variant == Variant::Mild
     }
 
     /// The longest pause that the manual allows for a client, or `None` if it may wait for the repair.
@@ -183,6 +187,24 @@ impl SickPart {
     /// Whether an engine on that node can commit writes.
     pub(super) fn has_quorum(self, volume: &Placement, engine: usize) -> bool {
         self.has_copies(volume, engine, |voters| volume.min_replicas.max(voters / 2 + 1))
+    }
+
+    /// Whether an engine on `successor` can commit writes although the node `lost` has stopped too.
+    pub(super) fn survives(self, volume: &Placement, lost: usize, successor: usize) -> bool {
+        volume.voters.iter().all(|all| {
+            let rest = Placement {
+                voters: vec![all.iter().copied().filter(|it| *it != lost).collect()],
+                ..Placement::default()
+            };
+            self.has_copies(&rest, successor, |_| volume.min_replicas.max(all.len() / 2 + 1))
+        })
+    }
+
+    /// Whether the node's first disk must get no new replica (`docs/placement.md`).
+    pub(super) fn repels_replicas(self, node: usize) -> bool {
+        self.is_sick(node)
+            && !self.is_halfway()
+            && !(self.has_disk(node) && self.has_metadata(node))
     }
 
     /// Whether the engine can write to `needed(voters)` replicas of each stripe. Replication takes no detour.
@@ -275,7 +297,8 @@ mod tests {
             let volume =
                 Placement { engine: Some(engine), voters, min_replicas, ..Placement::default() };
             let client = Use { node, volume, writes: true, is_alone: true };
-            SickPart { kind, node: 1, engine: 0, nodes: 3 }.pause_max(&client)
+            SickPart { kind, variant: Variant::Plain, node: 1, engine: 0, nodes: 3 }
+                .pause_max(&client)
         };
         assert_eq!(pause_max(Sickness::HungDisk, 1, 1, &[0, 1, 2]), Some(SICK_PART_MAX));
         assert_eq!(pause_max(Sickness::DeadNode, 0, 0, &[0, 1]), Some(SHRINK_MAX));

@@ -2,56 +2,88 @@
 //! end, or a condition must say what it waits for.
 
 use super::Trial;
-use super::clients::write_block;
+use super::caller::Caller;
 use super::judge::Verdict;
 use super::pairs::Factor;
 use super::requests::Request;
-use super::subject::{PREFIX, Subject, users};
-use super::truth::{Involved, Placement, node_index, node_name};
-use crate::Error;
-use crate::chaos::injector::blocking;
+use super::subject::{BASE, PREFIX, Subject, users};
+use super::truth::{Involved, Placement, node_name};
 use crate::cluster::api::ApiError;
-use crate::operate::coverage;
-use crate::operate::failure::{Checked, eventually};
+use crate::operate::failure::Checked;
 use crate::operate::layout::MIB;
-use crate::operate::overlap::restart;
-use crate::operate::sickness::Sickness;
+use crate::operate::sickness::{SickPart, Sickness, Variant};
 use crate::operate::site::{NONE, items, number, text};
 use crate::operate::volume::serial;
-use crate::simulation::{control, is_simulated};
-use crate::small_disk::SmallDisk;
+use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// The time for work on a few blocks, which allows for one attempt at a sick part.
-const WORK_MAX: Duration = Duration::from_secs(90);
-const POLL: Duration = Duration::from_secs(2);
-const SPARE_BYTES: u64 = 256 << 20;
-const CHORES: usize = 5;
+pub(super) const WORK_MAX: Duration = Duration::from_secs(90);
+pub(super) const POLL: Duration = Duration::from_secs(2);
+const CHORES: usize = 6;
+/// For this long, each volume gets the requests of a lasting fault.
+const REQUESTS_FOR: Duration = Duration::from_secs(40);
 /// A client waits at most this long for a failover.
 pub(super) const SERVICE_MAX: Duration = Duration::from_secs(30);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Chore {
     Scrub,
     AddReplicas,
+    Clone,
     BorrowDisk,
     RemoveHungDisk,
     DrainNode,
     DamageStore,
     RestartGuest,
+    RestartSickNode,
+    StallStart,
     MoveEngines,
+    MoveToIdleGuest,
+    FailOver,
     ReplaceLeader,
 }
 
+/// The chores that a fault allows. Those in which the product must treat it specially weigh more.
+fn chores(part: SickPart, has_metadata: bool) -> Vec<(usize, Chore)> {
+    let kind = part.kind;
+    match kind {
+        _ if !has_metadata => return vec![(1, Chore::StallStart)],
+        Sickness::LostKeys => return vec![(1, Chore::FailOver)],
+        _ => {}
+    }
+    let is_storage = !part.is_of_guest();
+    let can_restart =
+        kind.is_of_disk() || kind.is_of_link() || part.variant == Variant::RefusingAudit;
+    let mut all = vec![
+        (2, Chore::Scrub),
+        (if part.repels_replicas(part.node) { 6 } else { 2 }, Chore::AddReplicas),
+        (if kind == Sickness::HungDisk { 6 } else { 1 }, Chore::Clone),
+        (2, Chore::BorrowDisk),
+        (2, Chore::RemoveHungDisk),
+        (2, Chore::DrainNode),
+        (2, Chore::DamageStore),
+        (2, Chore::RestartGuest),
+        (3 * usize::from(is_storage && can_restart), Chore::RestartSickNode),
+        (3 * usize::from(is_storage && kind == Sickness::IsolatedNode), Chore::StallStart),
+        (6, Chore::MoveEngines),
+        (3 * usize::from(is_storage && !kind.is_of_network()), Chore::MoveToIdleGuest),
+        (3, Chore::FailOver),
+        (2, Chore::ReplaceLeader),
+    ];
+    all.retain(|it| it.0 > 0);
+    all
+}
+
 /// Whether a status has a condition with this cause.
-fn reports(status: &Value, cause: &str) -> bool {
+pub(super) fn reports(status: &Value, cause: &str) -> bool {
     items(&status["conditions"]).iter().any(|it| it["cause"] == cause)
 }
 
 /// Whether a volume has a replica whose `field` is `value`.
-fn has_replica(status: &Value, field: &str, value: &str) -> bool {
+pub(super) fn has_replica(status: &Value, field: &str, value: &str) -> bool {
     items(&status["volumes"])
         .iter()
         .flat_map(|it| items(&it["replicas"]))
@@ -61,61 +93,68 @@ fn has_replica(status: &Value, field: &str, value: &str) -> bool {
 impl Trial<'_> {
     /// Returns whether the cluster has the same nodes and disks as before.
     pub(super) async fn keep_up(&self, subjects: &[Subject]) -> Checked<bool> {
-        use Chore::{
-            AddReplicas, BorrowDisk, DamageStore, DrainNode, MoveEngines, RemoveHungDisk,
-            ReplaceLeader, RestartGuest, Scrub,
-        };
-        let (random, part) = (&self.world.random, self.part);
-        if !part.has_metadata(self.witness) || part.kind == Sickness::LostKeys {
-            return Ok(true);
+        let disks = self.observe("list_disks", &[]).await?;
+        tokio::select! {
+            biased;
+            never = self.watch_placement(items(&disks)) => never,
+            is_whole = Box::pin(self.do_chores(subjects)) => is_whole,
         }
-        let mut chores = vec![
-            Scrub,
-            AddReplicas,
-            BorrowDisk,
-            RemoveHungDisk,
-            DrainNode,
-            DamageStore,
-            RestartGuest,
-            MoveEngines,
-            ReplaceLeader,
-        ];
-        let mut is_whole = true;
-        for _ in 0..CHORES {
-            let (chore, subject) = (
-                chores.remove(random.index(chores.len())),
-                &subjects[random.index(subjects.len())],
-            );
+    }
+
+    async fn do_chores(&self, subjects: &[Subject]) -> Checked<bool> {
+        let (random, part) = (&self.world.random, self.part);
+        let (mut left, mut is_whole) = (chores(part, part.has_metadata(self.witness)), true);
+        let is_limited = left.len() == 1;
+        for _ in 0..CHORES.min(left.len()) {
+            let chore = random.weighted(&left);
+            left.retain(|it| it.1 != chore);
             self.site.record(&format!("# upkeep: {chore:?}"));
+            let name = &subjects[random.index(subjects.len())].volume.name;
+            let faults = self.site.journal.totals().faults;
             match chore {
-                Scrub => self.scrub(&subject.volume.name).await?,
-                AddReplicas => {
+                Chore::Scrub => self.scrub(name).await?,
+                Chore::AddReplicas => {
                     self.add_replicas().await?;
                     for subject in subjects {
                         self.add_replica(&subject.volume.name).await?;
                     }
                 }
-                BorrowDisk => is_whole &= self.borrow_disk().await?,
-                RemoveHungDisk => self.remove_hung_disk().await?,
-                DrainNode => self.drain_healthy_node().await?,
-                DamageStore => self.damage_store(&subject.volume.name).await?,
-                MoveEngines => {
+                Chore::Clone => self.clone_snapshot(&subjects[0].volume.name).await?,
+                Chore::BorrowDisk => is_whole &= self.borrow_disk().await?,
+                Chore::RemoveHungDisk => self.remove_hung_disk().await?,
+                Chore::DrainNode => self.drain_healthy_node().await?,
+                Chore::DamageStore => self.damage_store(name).await?,
+                Chore::RestartGuest => self.restart_guest().await?,
+                Chore::RestartSickNode => self.restart_sick_node(name).await?,
+                Chore::StallStart => self.stall_start(name).await?,
+                Chore::MoveEngines => {
                     for subject in subjects {
                         self.move_engine(subject).await?;
                     }
                 }
-                ReplaceLeader => self.replace_leader(&subject.volume.name).await?,
-                RestartGuest => self.restart_guest().await?,
+                Chore::MoveToIdleGuest => self.move_to_idle_guest(&subjects[0]).await?,
+                Chore::FailOver => self.fail_over(subjects).await?,
+                Chore::ReplaceLeader => self.replace_leader(name).await?,
             }
             self.site.journal.count("chores judged");
-            if matches!(chore, DamageStore | RestartGuest | ReplaceLeader) {
-                // The restart was a second fault, whose replicas must catch up first.
+            if self.site.journal.totals().faults > faults {
+                // The chore had a second fault, whose replicas must catch up first.
                 sleep(SERVICE_MAX / 2).await;
             }
         }
+        if random.one_in(2) {
+            self.site.record("# upkeep: requests");
+            let until = self.age() + REQUESTS_FOR;
+            let mut callers =
+                Vec::from_iter(subjects.iter().map(|it| Caller::without_objects(self, Some(it))));
+            try_join_all(callers.iter_mut().map(|it| it.run_until(until))).await?;
+        }
         let has_spare = self.fit_nodes().len() > 3 && !part.is_of_guest();
         let is_kept = match part.kind {
-            kind if has_spare && kind.is_of_disk() => self.retire_disk().await,
+            _ if is_limited => Ok(true),
+            kind if kind.is_of_disk() && random.one_in(2) => {
+                self.replace_disk().await.map(|()| false)
+            }
             kind if has_spare && kind.is_of_process() => self.retire_node().await,
             _ => Ok(true),
         };
@@ -123,12 +162,12 @@ impl Trial<'_> {
     }
 
     /// The storage nodes that the fault leaves alone.
-    fn fit_nodes(&self) -> Vec<usize> {
+    pub(super) fn fit_nodes(&self) -> Vec<usize> {
         (0..self.part.nodes).filter(|it| !self.part.touches(*it)).collect()
     }
 
     /// Sends a judged request to the node that it names, or else to the witness.
-    async fn ask(
+    pub(super) async fn ask(
         &self,
         id: &'static str,
         args: &[&str],
@@ -141,7 +180,7 @@ impl Trial<'_> {
     }
 
     /// Polls a volume, or else the status, until `has_ended` holds. Returns that answer.
-    async fn await_end(
+    pub(super) async fn await_end(
         &self,
         work: &str,
         volume: Option<&str>,
@@ -214,6 +253,45 @@ impl Trial<'_> {
                 Placement::of(it).voters[0].len() >= count
             })
             .await?;
+            // Only a sick node could take one more.
+            for replicas in [count + 1, count].into_iter().filter(|_| count < self.part.nodes) {
+                let _ = self
+                    .ask("set_replicas", &[&name], json!({"replicas": replicas}), needing(replicas))
+                    .await;
+                sleep(4 * POLL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// A clone with fewer replicas than its source leaves a hung one out, even on the node that it prefers.
+    async fn clone_snapshot(&self, source: &str) -> Checked {
+        let (part, name) = (self.part, format!("{PREFIX}-{}", serial()));
+        let volume = Placement {
+            engine: None,
+            ..Placement::of(&self.observe("show_volume", &[source]).await?)
+        };
+        let has_choice = volume.voters[0].iter().filter(|it| !part.touches(**it)).count() >= 2;
+        let (snapshot, involved) = (
+            format!("{source}@{BASE}"),
+            Involved { volume, new_replicas: 2, ..Involved::default() },
+        );
+        let _ = self
+            .ask(
+                "preview_snapshot_deletion",
+                &[&format!("snapshots={snapshot}")],
+                NONE,
+                involved.clone(),
+            )
+            .await;
+        let near = node_name(self.nearest());
+        let create = json!({"name": name, "size_bytes": 0, "replicas": 2, "near": near, "source": {"snapshot": snapshot}});
+        if let Ok(clone) = self.ask("create_volume", &[], create, involved).await
+            && has_choice
+            && part.repels_replicas(part.node)
+            && has_replica(&json!({"volumes": [clone["volume"]]}), "node", &node_name(part.node))
+        {
+            self.convict(Verdict::Misplaced, "a clone", &clone.to_string());
         }
         Ok(())
     }
@@ -239,71 +317,6 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Returns whether the disk has left again.
-    async fn borrow_disk(&self) -> Checked<bool> {
-        let (part, random) = (self.part, &self.world.random);
-        let mut nodes = Vec::from_iter(0..part.nodes);
-        nodes.retain(|it| part.has_metadata(*it) || part.kind == Sickness::FullDataDirectory);
-        let named = Involved { named: random.pick(&nodes).copied(), ..Involved::default() };
-        let path = tempfile::tempdir_in(self.world.dir).map_err(Error::io("create a disk"))?.keep();
-        let add = json!({"path": path, "capacity_bytes": 64 * MIB});
-        let Ok(disk) = self.ask("add_disk", &[], add, named.clone()).await else {
-            let is_untouched = std::fs::read_dir(&path).is_ok_and(|mut it| it.next().is_none());
-            if !is_untouched && part.kind == Sickness::FullDataDirectory {
-                self.convict(Verdict::RefusalChanged, "add_disk", "the disk has been formatted");
-            }
-            return Ok(is_untouched);
-        };
-        // A replica may move to the new disk meanwhile.
-        sleep(POLL * random.index(5) as u32).await;
-        self.empty_disk(text(&disk["id"]), named).await
-    }
-
-    /// A spare disk hangs once it is empty. Its removal must end in time, and must work after the repair.
-    async fn remove_hung_disk(&self) -> Checked {
-        let (site, node) = (self.site, self.witness);
-        if !is_simulated() || self.part.touches(node) {
-            return Ok(());
-        }
-        let spare = SmallDisk::new(self.world.dir, &format!("spare{}", serial()), SPARE_BYTES)?;
-        let add = json!({"path": spare.disk(), "capacity_bytes": SPARE_BYTES / 2});
-        let named = Involved { named: Some(node), ..Involved::default() };
-        let Ok(disk) = self.ask("add_disk", &[], add, named).await else { return Ok(()) };
-        let id = text(&disk["id"]);
-        site.turn.set(node);
-        site.must("drain_disk", &[id], NONE).await?;
-        site.journal.fault(None, &format!("the spare disk of {} hangs", site.path(node)));
-        spare.hang()?;
-        sleep(POLL * self.world.random.index(10) as u32).await;
-        let began = Instant::now();
-        let answer = site.call_at(node, "remove_disk", &[id], NONE).await;
-        if began.elapsed() >= coverage::operation("remove_disk").promise.deadline {
-            self.convict(Verdict::Late, "remove_disk", &format!("a hung disk gives {answer:?}"));
-        }
-        spare.thaw()?;
-        site.turn.set(node);
-        site.remove("remove_disk", &[id]).await
-    }
-
-    /// Drains a disk, and returns whether it could then be removed.
-    async fn empty_disk(&self, id: &str, named: Involved) -> Checked<bool> {
-        let is_empty = |it: &Value| !has_replica(it, "disk", id);
-        if self.ask("drain_disk", &[id], NONE, named.clone()).await.is_ok() {
-            let ended = self
-                .await_end("a drain", None, |it| is_empty(it) || reports(it, "drain-stuck"))
-                .await?;
-            if ended.as_ref().is_some_and(is_empty) {
-                // The disk's node deletes the replicas that the catalogue has dropped.
-                sleep(5 * POLL).await;
-                if self.ask("remove_disk", &[id], NONE, named).await.is_ok() {
-                    return Ok(true);
-                }
-            }
-        }
-        self.site.attempt("cancel_disk_drain", &[id], NONE).await;
-        Ok(false)
-    }
-
     /// Drains a node, and returns whether it has become empty.
     async fn empty_node(&self, node: &str) -> Checked<bool> {
         let is_empty = |it: &Value| !has_replica(it, "node", node);
@@ -326,140 +339,6 @@ impl Trial<'_> {
         self.empty_node(&node).await?;
         self.site.turn.set(self.witness);
         self.site.must("set_duty", &[&node], json!({"duty": "full"})).await.map(drop)
-    }
-
-    /// Restarts a node with a damaged metadata store, if the other voters have a majority without it.
-    async fn damage_store(&self, volume: &str) -> Checked {
-        let part = self.part;
-        let voters = (0..part.nodes).filter(|it| part.has_metadata(*it)).count();
-        let node = self.fit_nodes().into_iter().find(|it| *it != self.witness);
-        let Some(node) = node.filter(|_| 2 * (voters - 1) > part.nodes) else { return Ok(()) };
-        self.site
-            .journal
-            .fault(None, &format!("the metadata store of {} is damaged", self.site.path(node)));
-        blocking(&self.site.injector, move |injector| {
-            injector.kill(node)?;
-            let path = injector.cluster.dir(node).join("meta/meta.redb");
-            let damage = |bytes: Vec<u8>| std::fs::write(&path, &bytes[..bytes.len() / 2]);
-            std::fs::read(&path).and_then(damage).map_err(Error::io("damage a metadata store"))
-        })
-        .await?;
-        restart(self.site, node, volume, &self.to_string()).await
-    }
-
-    /// A guest must find the cluster again, whichever of its seeds is sick.
-    async fn restart_guest(&self) -> Checked {
-        let guests = self.site.injector.cluster.guests();
-        let guest = guests.start + self.world.random.index(guests.len());
-        if !self.part.is_connected(guest) {
-            return Ok(());
-        }
-        self.site.journal.fault(None, &format!("{} restarts", self.site.path(guest)));
-        blocking(&self.site.injector, move |it| {
-            it.kill(guest).and_then(|()| it.start(guest, None))
-        })
-        .await?;
-        let began = Instant::now();
-        while let Err(error) = self.site.call_at(guest, "readyz", &[], NONE).await {
-            if began.elapsed() >= WORK_MAX {
-                self.convict(Verdict::Stuck, "a guest's start", &error.to_string());
-                break;
-            }
-            sleep(POLL).await;
-        }
-        Ok(())
-    }
-
-    /// Whether a new client gets a write through at `node` in time.
-    pub(super) async fn is_served(
-        &self,
-        subject: &Subject,
-        node: usize,
-        within: Duration,
-    ) -> Checked<bool> {
-        let write = async || {
-            write_block(&self.connect(node, &subject.volume.name).await?, subject.base[0], 0).await
-        };
-        Ok(timeout(within, eventually(write)).await.ok().transpose()?.is_some())
-    }
-
-    /// A move or a takeover may be refused, but must not stop a volume that is being served.
-    async fn move_engine(&self, subject: &Subject) -> Checked {
-        let (part, random, name) = (self.part, &self.world.random, subject.volume.name.as_str());
-        let shown = self.observe("show_volume", &[name]).await?;
-        let Some(&user) = users(&shown).first() else { return Ok(()) };
-        if !part.is_connected(user) || !self.is_served(subject, user, POLL).await? {
-            return Ok(());
-        }
-        // The engine of a restricted node runs only on a storage node.
-        let candidates = if user > part.nodes { part.nodes } else { part.nodes + 1 };
-        let to = random.weighted(&[(2, part.node), (1, part.nodes), (1, random.index(candidates))])
-            % candidates;
-        let is_absent = part.is_cut_off_restricted(part.node) && random.one_in(2);
-        let to = if is_absent { part.node } else { to };
-        let (volume, is_encrypted) = (Placement::of(&shown), shown["wrapped_by"].is_string());
-        let what = format!(
-            "{name} with {volume} is not served at {} after a move to {}",
-            node_name(user),
-            node_name(to)
-        );
-        let involved = Involved { named: Some(to), volume, is_encrypted, ..Involved::default() };
-        // A takeover would disconnect the clients, unless it is refused.
-        let is_takeover = is_absent || !part.has_metadata(to) && random.one_in(2);
-        let id = if is_takeover { "attach_volume" } else { "move_volume" };
-        let moved = self.ask(id, &[name], json!({"node": node_name(to)}), involved).await;
-        if !self.is_served(subject, user, SERVICE_MAX).await? {
-            self.convict(
-                Verdict::NeedlessFailure,
-                "a client",
-                &format!("{what}, whose error was {:?}", moved.err()),
-            );
-        }
-        Ok(())
-    }
-
-    /// Kills the leader while every voter needs about a second to store its vote.
-    async fn replace_leader(&self, volume: &str) -> Checked {
-        let (part, site) = (self.part, self.site);
-        let leader = node_index(text(&self.observe("status", &[]).await?["cluster"]["leader"]));
-        let can_spare = !part.kind.is_of_link() && (0..part.nodes).all(|it| part.has_metadata(it));
-        let leader = leader.filter(|it| is_simulated() && can_spare && !part.touches(*it));
-        let Some(leader) = leader else { return Ok(()) };
-        let set_health =
-            |health| control(&format!("drive {} {health}", site.injector.cluster.root().display()));
-        site.journal.fault(
-            None,
-            &format!("the metadata stores are slow, and {} loses power", site.path(leader)),
-        );
-        set_health("slow")?;
-        blocking(&site.injector, move |it| it.kill(leader)).await?;
-        let (asked, began) = ((leader + 1) % part.nodes, Instant::now());
-        loop {
-            sleep(POLL).await;
-            let cluster =
-                site.call_at(asked, "status", &[], NONE).await.unwrap_or_default()["cluster"]
-                    .take();
-            if node_index(text(&cluster["leader"])).is_some_and(|it| it != leader)
-                && cluster["stale"].is_null()
-            {
-                break;
-            }
-            if began.elapsed() >= WORK_MAX {
-                self.convict(Verdict::Stuck, "an election", &cluster.to_string());
-                break;
-            }
-        }
-        set_health("working")?;
-        restart(site, leader, volume, &self.to_string()).await
-    }
-
-    async fn retire_disk(&self) -> Checked<bool> {
-        let (node, disks) = (node_name(self.part.node), self.observe("list_disks", &[]).await?);
-        let Some(disk) = items(&disks).iter().find(|it| it["node"] == node) else {
-            return Ok(true);
-        };
-        let named = Involved { named: Some(self.part.node), ..Involved::default() };
-        Ok(!self.empty_disk(text(&disk["id"]), named).await?)
     }
 
     /// Takes the runbook's steps for a node that will not return.

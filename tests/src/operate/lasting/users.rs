@@ -8,6 +8,7 @@ use super::truth::{Placement, Use, node_name};
 use crate::nbd::Connection;
 use crate::operate::failure::{Checked, Failure, eventually, require};
 use crate::operate::model::{self, BLOCK_BYTES};
+use crate::operate::sickness::Sickness;
 use crate::operate::site::items;
 use crate::simulation::is_simulated;
 use serde_json::Value;
@@ -25,6 +26,10 @@ const RECOVERY_MAX: Duration = Duration::from_secs(60);
 const SETTLED: Duration = Duration::from_secs(30);
 /// A client that gets its answers within this time counts as served.
 const SERVED_MAX: Duration = Duration::from_secs(2);
+/// Some clients send their first request only when the nodes know the fault.
+const LATE_START: Duration = Duration::from_secs(30);
+/// A set of two gives a replica less than its usual 5 s if the path to it is known to drop large packets.
+const KNOWN_PATH_MAX: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Load {
@@ -90,7 +95,18 @@ impl Trial<'_> {
     /// Sends requests until the repair. Upkeep may move engines, so the pauses during it are not judged.
     pub(super) async fn work(&self, user: &User<'_>, has_upkeep: bool) -> Checked {
         let noise = if is_simulated() { Duration::ZERO } else { NOISE_MAX };
-        let pause_max = self.part.pause_max(&user.at).map(|it| it + noise);
+        let mut pause_max = self.part.pause_max(&user.at);
+        // A slow disk shows only while it is used.
+        if self.part.kind != Sickness::SlowDisk && self.world.random.one_in(4) {
+            user.served_since.set(Instant::now() + LATE_START);
+            sleep(LATE_START).await;
+            if self.part.kind == Sickness::LargePackets
+                && user.at.volume.engine == Some(user.at.node)
+            {
+                pause_max = pause_max.map(|it| it.min(KNOWN_PATH_MAX));
+            }
+        }
+        let pause_max = pause_max.map(|it| it + noise);
         let resume_max = self.part.resume_max(&user.at).map_or(RECOVERY_MAX, |it| it + noise);
         let is_over = || self.repaired.get().is_some() || (has_upkeep && !self.lasts());
         while !is_over() {
@@ -163,8 +179,8 @@ impl Trial<'_> {
     }
 
     /// Asks the nodes in turn whether they agree with what the clients experience.
-    pub(super) async fn compare_reports(&self, users: &[User<'_>]) {
-        let nodes = self.running_nodes().into_iter().cycle();
+    pub(super) async fn compare_reports(&self, nodes: &[usize], users: &[User<'_>]) {
+        let nodes = nodes.iter().copied().cycle();
         for node in nodes.take_while(|_| !users.is_empty() && self.lasts()) {
             sleep(SETTLED / 8).await;
             let first = self.disagreements(node, users).await;

@@ -3,6 +3,7 @@
 use super::Trial;
 use super::judge::{self, Verdict};
 use super::truth::{node_index, node_name};
+use crate::operate::sickness::Variant;
 use crate::operate::site::{NONE, items, text};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -65,7 +66,13 @@ impl Trial<'_> {
             if poll.is_multiple_of(POLLS_PER_EXPLANATION)
                 && let Some(explained) = self.report(node, "explain_cluster").await
             {
-                let found = judge::conditions(part, must_report, items(&explained["findings"]));
+                let is_distant =
+                    part.variant == Variant::Mild && part.kind.is_of_link() && !part.is_of_guest();
+                let found = judge::conditions(
+                    part,
+                    must_report || is_distant,
+                    items(&explained["findings"]),
+                );
                 self.convict_lasting(node, "explain_cluster", &mut of_explain, found);
             }
         }
@@ -95,7 +102,7 @@ impl Trial<'_> {
         streaks.retain(|verdict, _| found.iter().any(|it| it.0 == *verdict));
         for (verdict, detail) in found {
             let lasted = streaks.entry(verdict).or_insert_with(Instant::now).elapsed();
-            if lasted >= verdict.tolerance(self.part.kind) {
+            if lasted >= verdict.tolerance(self.part.kind, self.is_exact) {
                 self.convict(
                     verdict,
                     id,
