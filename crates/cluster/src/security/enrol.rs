@@ -240,6 +240,8 @@ async fn check_applicant(
     {
         return Err(AdmissionReply::Later("this node has not read the catalogue yet".to_owned()));
     }
+    // An enrolment outlasts its token, so a stale catalogue must not accept a revoked one.
+    security.refresh_grants().await.map_err(|it| AdmissionReply::Later(it.to_string()))?;
     let (who, grant) = match security.authenticate_token(Ok(token), from.ip()).await {
         Ok((name, grant)) => (format!("token {name}"), grant),
         Err(passing @ (TokenRejection::RateLimited | TokenRejection::Unconfirmed(_))) => {

@@ -90,6 +90,8 @@ impl Newcomer<'_> {
         let (flag, reason) = match random.index(if self.is_secure() { 3 } else { 1 }) {
             0 => (Some(("--name", self.seed.name().into())), self.seed.name()),
             1 => {
+                // The seed may be the last to learn of it.
+                site.turn.set(random.index(site.nodes()));
                 site.remove("revoke_token", &[&token]).await?;
                 (None, "revoked")
             }
