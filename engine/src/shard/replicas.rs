@@ -1,7 +1,7 @@
 //! Control plane operations on a shard's disks and replicas. An asynchronous operation returns a
 //! tag, and its result arrives through [`super::ShardIo::call_completed`] with that tag.
 
-use super::{DiskIndex, ShardCore};
+use super::{DiskIndex, MemberSpec, ShardCore};
 use crate::error::ReplicaError;
 use holdfast_replica::{DiskStore, NewVolume, ReplicaServer, Tag};
 use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, StripeId};
@@ -118,12 +118,14 @@ impl ShardCore {
         self.call(disk, |disk_store, _, tag| disk_store.abandon(tag, stripe, replica))
     }
 
-    /// Fails if a local engine uses the volume's replica on this disk. It may use other replicas.
+    /// Fails if a local engine uses the volume's replica on this disk. It may use other replicas,
+    /// including one that can be created on this disk only after the present one is deleted.
     fn must_be_unused(&self, disk: DiskId, stripe: StripeId) -> Result<(), ReplicaError> {
-        let attached_volume = self.attached_volumes.of(stripe);
-        match attached_volume.is_some_and(|attached_volume| {
-            attached_volume.local_specs().any(|spec| spec.disk == disk)
-        }) {
+        let disk_store = self.disks.find(disk).and_then(|index| self.disks.get(index));
+        let held = disk_store.and_then(|it| it.volume_report(stripe)).map(|it| it.replica);
+        let is_held =
+            |spec: MemberSpec| spec.disk == disk && held.is_none_or(|it| it == spec.replica);
+        match self.attached_volumes.of(stripe).is_some_and(|it| it.local_specs().any(is_held)) {
             true => Err(ReplicaError::Attached(stripe)),
             false => Ok(()),
         }
