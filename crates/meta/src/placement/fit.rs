@@ -12,7 +12,7 @@ use crate::{
         trash::{Estimate, freed_bytes, held_by_trash},
     },
 };
-use holdfast_types::{DiskId, DriveId, NodeId, StripeId};
+use holdfast_types::{DiskId, DriveId, NodeId, StripeId, StripePlace};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The catalogue's limit on the size of a volume, in the unit in which [`Room::capacity`] searches.
@@ -241,7 +241,8 @@ impl<'a> Room<'a> {
             }
         };
         let reserved_bytes = if reserve { stripe_bytes } else { 0 };
-        let (mut adapter, mut cluster) = self.describe(emptied, (reserved_bytes, stripes));
+        let most_bytes = largest_share(reserved_bytes, stripes);
+        let (mut adapter, mut cluster) = self.describe(emptied, (most_bytes, stripes));
         let found = self.check_snapshots(&adapter, emptied).and_then(|()| match need {
             Need::Snapshots => Ok(Fit::default()),
             Need::Volume { request, wishes, .. } => {
@@ -334,7 +335,7 @@ impl<'a> Room<'a> {
         held_by_trash(self.catalogue, &self.observed.held_bytes, is_chosen, &BTreeSet::new())
     }
 
-    /// The planner's input, for a request that reserves `reserved_bytes` for each of its `stripes`.
+    /// The planner's input, for a request that reserves up to `reserved_bytes` for each of its `stripes`.
     fn describe(
         &self,
         emptied: &BTreeSet<DriveId>,
@@ -368,11 +369,13 @@ impl<'a> Room<'a> {
             let without = |it: DiskUtilization| it.without(freed(record.id).unwrap_or(0));
             drive.parts.iter_mut().for_each(|part| part.space = part.space.map(without));
             if reserved_bytes > 0 {
+                let parts = drive.parts.len().min(stripes.into()) as u64;
+                // Stripes share a part, and its margin, if the drive has fewer parts than stripes.
+                let added_bytes = reserved_bytes.saturating_mul(u64::from(stripes).div_ceil(parts));
                 let increase = |part: PartRef<'_>| {
                     let now: u64 = catalogue.reserved_on(part.id).map(|it| it.full_bytes()).sum();
-                    margin_bytes(now.saturating_add(reserved_bytes)) - margin_bytes(now)
+                    margin_bytes(now.saturating_add(added_bytes)) - margin_bytes(now)
                 };
-                let parts = drive.parts.len().min(stripes.into()) as u64;
                 let margin = record.parts().map(increase).max().unwrap_or(0) * parts;
                 let gained = reservable_share(*held.get(&record.id).unwrap_or(&0));
                 let left = self.reservable.get(&record.id).unwrap_or(&before) + i128::from(gained);
@@ -383,11 +386,18 @@ impl<'a> Room<'a> {
     }
 }
 
+/// What the first of `count` stripes owns if they own `mean_bytes` on average. No other stripe owns more.
+fn largest_share(mean_bytes: u64, count: u8) -> u64 {
+    StripePlace { index: 0, count }.share_of(mean_bytes.saturating_mul(count.into()))
+}
+
 pub(super) fn new_volume(settings: planner::Volume, stripes: u8) -> planner::Volume {
     planner::Volume {
         stage: Stage::New,
         // Until the volume is attached, its group would move such a replica away again.
         is_local_exempt: false,
+        // The catalogue provisions equal shares, but a drive reserves what each stripe owns.
+        reserved_bytes: largest_share(settings.reserved_bytes, stripes),
         stripes: vec![planner::Stripe::default(); stripes.into()],
         ..settings
     }

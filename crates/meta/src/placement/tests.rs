@@ -315,6 +315,40 @@ fn check_snapshot(world: &World, room: Room<'_>, rng: &mut ChaCha8Rng, seen: &mu
     );
 }
 
+#[test]
+fn the_largest_reservation_covers_unequal_stripes_and_their_common_margin() {
+    const MIB: u64 = 1 << 20;
+    let (mut catalogue, mut observed) = (Catalogue::default(), ObservedState::default());
+    let mut disks = Vec::new();
+    for n in 1..=2 {
+        let (id, path) = (DiskId::from_u128(n), "/d".to_owned());
+        let disk = DiskSpec { id, node: node(n).id, path, capacity_bytes: GIB };
+        catalogue.apply(&Command::PutNode(node(n))).unwrap();
+        catalogue.apply(&Command::PutDisk(disk)).unwrap();
+        observed.spaces.insert(id, DiskUtilization { used_bytes: 0, free_bytes: GIB });
+        observed.disks.insert(id, GIB);
+        disks.push(id);
+    }
+    let rules = PlacementRules::default();
+    for (left_bytes, replicas) in (8..40_u64).flat_map(|mib| [(mib * MIB, 1), (mib * MIB, 2)]) {
+        let reservable = disks.iter().map(|it| (it.drive(), i128::from(left_bytes))).collect();
+        let room = Room {
+            catalogue: &catalogue,
+            observed: &observed,
+            limits: FillLimits::default(),
+            snapshots: &[],
+            reservable: &reservable,
+            estimate: Estimate::Measured,
+        };
+        let request = PlacementRequest { replicas, size_bytes: 0, rules: &rules };
+        let size_bytes = room.capacity((request, replicas), 2, true).largest_bytes;
+        // With one replica, each stripe has a drive of its own.
+        let first = holdfast_types::StripePlace { index: 0, count: 2 };
+        let most = if replicas == 1 { first.share_of(size_bytes) } else { size_bytes };
+        assert!(most > 0 && most + margin_bytes(most) <= left_bytes, "{most} of {left_bytes}");
+    }
+}
+
 fn check_seeds(seeds: u64) -> Seen {
     let mut seen = Seen::new();
     for seed in 0..seeds {
