@@ -170,11 +170,11 @@ fn not_serving(report: &mut Report<'_>, volume: &StripeEvidence) {
             format!("If this persists, read `holdfast events` and the log of {node}."),
         ),
     };
-    let suspects = volume.suspects().filter(|_| volume.lacks_quorum());
+    let awaits_replicas = volume.lacks_quorum() || volume.is_below_minimum();
+    let suspects = volume.suspects().filter(|_| awaits_replicas);
     let draft = Draft::new(Cause::NotServing, Severity::Critical, component, summary)
         .follows(report.failure_at([component].into_iter().chain(suspects)));
-    report
-        .add_for(volume, draft.symptom(volume.lacks_quorum()).fact("state", state).remedy(remedy));
+    report.add_for(volume, draft.symptom(awaits_replicas).fact("state", state).remedy(remedy));
 }
 
 /// Reports a volume that has fewer replicas in sync than its minimum, or only one.

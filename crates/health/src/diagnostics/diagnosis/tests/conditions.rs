@@ -53,6 +53,19 @@ fn one_copy_is_critical_until_a_second_replica_votes() {
 }
 
 #[test]
+fn an_engine_that_waits_for_the_minimum_is_a_symptom() {
+    for (minimum, is_symptom) in [(2, false), (3, true)] {
+        let mut evidence = unprobed();
+        set_replica(&mut evidence, 3, "down");
+        evidence.volumes[0].min_replicas = minimum;
+        evidence.volumes[0].not_serving = Some("attaching".to_owned());
+        let conditions = Conditions::of(&evidence);
+        let found = conditions.iter().find(|it| it.cause == NotServing).unwrap();
+        assert_eq!(found.symptom, is_symptom);
+    }
+}
+
+#[test]
 fn thousands_of_volumes_are_counted_but_not_listed() {
     let mut evidence = unprobed();
     silence(&mut evidence, 3);
