@@ -34,8 +34,10 @@ pub async fn create_from(
 ) -> ApiResult<Option<String>> {
     let began = Instant::now();
     loop {
+        let settings = admit(cluster, request).await?;
+        // The admission has caught up. An older catalogue may count freed space, and hide that it was taken.
         let before = cluster.catalogue();
-        let result = Box::pin(try_create(cluster, security, request)).await;
+        let result = Box::pin(try_create(cluster, security, request, &settings)).await;
         let may_retry = result.as_ref().is_err_and(|it| it.reason == Reason::NoPlace)
             && began.elapsed() < REPLAN_MAX;
         let is_current = may_retry && errors::catch_up(cluster).await.is_ok();
@@ -62,20 +64,20 @@ async fn try_create(
     cluster: &Cluster,
     security: &Security,
     request: &Request,
+    settings: &VolumeSettings,
 ) -> ApiResult<Option<String>> {
-    let settings = admit(cluster, request).await?;
     if let Some(held) = cluster.catalogue().by_name(&request.name) {
         return repeat(cluster, request, held).await;
     }
-    let catalogue = match plan_without_trash(cluster, security, request, &settings).await? {
+    let catalogue = match plan_without_trash(cluster, security, request, settings).await? {
         Some((opening, _)) => {
-            let stripe = plan::stripe(request, &settings, settings.replicas);
+            let stripe = plan::stripe(request, settings, settings.replicas);
             opening.make(cluster, (&request.name, &request.extras), stripe).await
         }
         None => cluster.catalogue(),
     };
     let created = async {
-        let new = observe_and_plan(cluster, security, request, &settings, &catalogue).await?;
+        let new = observe_and_plan(cluster, security, request, settings, &catalogue).await?;
         let started = (new.volume.id, new.volume.members.len());
         proposal::propose(cluster, new, request.has_default_count()).await.map(|()| started)
     };
