@@ -13,7 +13,7 @@ pub async fn show(cluster: &Cluster, asked: CapacityQuery) -> Result<Capacity, E
     let settings = settings(&asked, replicas).map_err(|it| it.answer(cluster))?;
     let mut facts = Box::pin(room::observe(cluster, &[], false)).await;
     if asked.reserve == Some(true) {
-        facts.reservable = cluster.surely_reservable(&[], |_| true).await;
+        facts.reservable = cluster.surely_reservable(&[], |_| true).await.unwrap_or_default();
     }
     Ok(capacity(&facts, &asked, settings))
 }

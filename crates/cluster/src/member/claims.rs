@@ -130,18 +130,19 @@ impl Cluster {
     }
 
     /// Like [`Self::reservable`], after what the drives' growth may cost. It leaves their logs alone.
+    /// Returns `None` below feature level 9, where drives make no such forecast.
     pub async fn surely_reservable(
         &self,
         volumes: &[Volume],
         is_asked: impl Fn(DriveId) -> bool,
-    ) -> BTreeMap<DriveId, i128> {
+    ) -> Option<BTreeMap<DriveId, i128>> {
         if self.meta.feature_level() < FeatureLevel::V9 {
-            return BTreeMap::new();
+            return None;
         }
         let catalogue = self.catalogue();
         let probes = Claims::probes(&catalogue, volumes, is_asked);
         let assess = |claim| ReservedQuery::Assess(claim, BTreeMap::new());
-        balances(&catalogue, &probes.send(self, assess).await)
+        Some(balances(&catalogue, &probes.send(self, assess).await))
     }
 
     async fn await_claims(&self, volume: &Volume, claims: &Claims) -> Result<(), String> {

@@ -22,6 +22,8 @@ use std::{
 /// How long an idle disk takes to apply its log, after which its volumes are measured exactly.
 const MEASURE_MAX: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// What a drive without a forecast is taken to have left. No trash makes up for it.
+const NO_ROOM_BYTES: i128 = -(1 << 62);
 
 /// Owns the facts of a [`placement::Room`].
 pub struct RoomFacts {
@@ -75,11 +77,23 @@ impl RoomFacts {
             };
         let mut facts = Self::settled(observe, patience).await;
         if !facts.room().fit(need)?.gives_way.is_empty() {
-            let is_asked = |drive| facts.reservable.contains_key(&drive);
-            let sure = cluster.surely_reservable(&facts.snapshots, is_asked).await;
-            facts.reservable.extend(sure);
+            facts.take_forecasts(cluster).await;
         }
         facts.room().fit(need)
+    }
+
+    /// Replaces each drive's figure with its forecast. A drive that stays silent counts as having no room,
+    /// because a purge cannot be undone.
+    async fn take_forecasts(&mut self, cluster: &Cluster) {
+        let mut silent = BTreeSet::from_iter(self.reservable.keys().copied());
+        let mut retry = Retry::every(POLL_INTERVAL).within(ANSWER_MAX);
+        while !silent.is_empty() && retry.next().await {
+            let asked = cluster.surely_reservable(&self.snapshots, |it| silent.contains(&it));
+            let Some(forecasts) = asked.await else { return };
+            silent.retain(|it| !forecasts.contains_key(it));
+            self.reservable.extend(forecasts);
+        }
+        self.reservable.extend(silent.into_iter().map(|it| (it, NO_ROOM_BYTES)));
     }
 }
 
