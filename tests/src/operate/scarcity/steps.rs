@@ -271,9 +271,11 @@ impl Scarcity<'_> {
     async fn create(&mut self, reserve: bool) -> Checked<Option<String>> {
         let (random, name) = (self.random, self.name());
         let replicas = random.weighted(&[(1, 1), (1, 2), (3, NODES)]);
+        // Few reserved volumes have room for a snapshot, and a revert of their stripes needs one.
+        let is_striped = replicas == NODES && !random.one_in(if reserve { 6 } else { 2 });
         let create = json!({
             "name": name, "size_bytes": random.within(SIZE_MIB) * MIB as u64, "replicas": replicas,
-            "reserve": reserve, "stripes": 1 + u8::from(replicas == NODES && random.one_in(2)),
+            "reserve": reserve, "stripes": 1 + u8::from(is_striped),
         });
         let is_accepted = self.request("create_volume", &[], create).await.is_some();
         self.admit(name, is_accepted, Kept::default()).await
