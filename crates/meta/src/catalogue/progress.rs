@@ -277,7 +277,9 @@ impl Catalogue {
                 replicas.iter().for_each(|(id, replica)| self.mark_rolled_back(*id, *replica));
             }
             ProgressChange::SkipEpochs { volume, node, last } => {
-                if self.engine_node(&self.active(*volume)?) == Some(*node) {
+                let held = self.active(*volume)?;
+                if self.engine_node(&held) == Some(*node) {
+                    self.rebind_snapshots(&held, *last);
                     self.update(*volume, |it| it.epoch = it.epoch.max(*last))?;
                 }
             }

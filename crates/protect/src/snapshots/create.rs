@@ -271,7 +271,7 @@ impl Intent {
                 Err(SnapshotCallError::Engine(SnapshotError::Ended)) => Err(CreateError::Interrupted(name)),
                 Err(cause) => Err(CreateError::Engine(name, cause)),
             },
-            _ = catalogues.wait_for(|it| is_void(it, self.id.whole(), self.epoch)) => Err(CreateError::Interrupted(name)),
+            _ = catalogues.wait_for(|it| is_void(it, self.id.whole(), self.epoch(it))) => Err(CreateError::Interrupted(name)),
         }
     }
 
@@ -283,7 +283,7 @@ impl Intent {
     ) -> Result<Lsn, SnapshotCallError> {
         use SnapshotCallError::{Engine, Query};
         use SnapshotError::{NoEngine, OtherEpoch, Stopped};
-        let (stripe, epoch) = (self.volume.first_stripe().on(self.id.place()), self.epoch);
+        let stripe = self.volume.first_stripe().on(self.id.place());
         // The last attempt needs time for its answer.
         let limit = deadline.saturating_duration_since(Instant::now() + 2 * RETRY_MAX);
         let mut retry = Retry::backoff(RETRY_FIRST, RETRY_MAX).within(limit);
@@ -293,6 +293,7 @@ impl Intent {
             let left = deadline.saturating_duration_since(Instant::now());
             let result = match node {
                 Some(node) => {
+                    let epoch = self.epoch(&catalogue);
                     cluster.snapshot_action(node, stripe, epoch, action.clone(), left).await
                 }
                 None => Err(NoEngine.into()),

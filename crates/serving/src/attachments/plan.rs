@@ -33,13 +33,11 @@ pub(super) fn last_skipped_epoch(
     has_unheard: bool,
     random: u64,
 ) -> Option<Epoch> {
-    // A pending snapshot names the next epoch.
-    let has_clients = volume.attached.is_some() && !catalogue.has_snapshot_work(volume);
-    let gives_up_head = volume.keeps_only_snapshots()
-        && volume.revert.is_some()
-        && !catalogue.awaits_next_engine(volume);
-    let skipped =
-        if has_unheard && (has_clients || gives_up_head) { random % SKIPPED_MAX } else { 0 };
+    let voids_snapshot = catalogue.awaits_next_engine(volume) && !catalogue.rebinds_snapshots();
+    // A revert that has ended long ago is cancelled only because a newer replica fences its engine.
+    let needs_fencing = volume.revert.is_some() && !volume.keeps_only_snapshots();
+    let skips = has_unheard && !voids_snapshot && !needs_fencing;
+    let skipped = if skips { random % SKIPPED_MAX } else { 0 };
     let last = Epoch::new(promised.max(volume.epoch).get() + skipped);
     (last > volume.epoch && catalogue.feature_level() >= FeatureLevel::V8).then_some(last)
 }
@@ -191,7 +189,25 @@ impl RunningEngine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_fixtures::{VOLUME, attached_volume, copy};
+    use holdfast_fixtures::{VOLUME, after, attached_volume, begin_snapshot, copy};
+    use holdfast_meta::Command;
+    use holdfast_types::SnapshotId;
+
+    #[test]
+    fn every_engine_skips_epochs_unless_that_would_harm_its_work() {
+        for (level, rebinds) in [(FeatureLevel::V8, false), (FeatureLevel::V9, true)] {
+            let (mut catalogue, detached) = after(&[Command::RaiseFeatureLevel { level }]);
+            let skips = |catalogue: &Catalogue, volume: &Volume, has_unheard| {
+                last_skipped_epoch(catalogue, volume, Epoch::ZERO, has_unheard, 7).is_some()
+            };
+            assert!(skips(&catalogue, &detached, true) && !skips(&catalogue, &detached, false));
+            let mut reverting = detached.clone();
+            reverting.revert = Some(SnapshotId::from_u128(1));
+            assert!(!skips(&catalogue, &reverting, true));
+            begin_snapshot(&mut catalogue, 1, Some("a"));
+            assert_eq!(skips(&catalogue, &detached, true), rebinds);
+        }
+    }
 
     #[test]
     fn an_engine_is_told_each_change_once_and_a_failed_move_waits() {

@@ -4,8 +4,8 @@ use super::{
     GROUP_VOLUMES_MAX, SNAPSHOTS_MAX, SNAPSHOTS_PER_VOLUME_MAX, SnapshotPart, SnapshotRejection,
 };
 use crate::{
-    Attachment, BackupRejection, Catalogue, Rejected, Snapshot, SnapshotLabel, SnapshotStage,
-    Volume, VolumeName, VolumeRole,
+    Attachment, BackupRejection, Catalogue, FeatureLevel, Rejected, Snapshot, SnapshotLabel,
+    SnapshotStage, Volume, VolumeName, VolumeRole,
 };
 use holdfast_types::{Epoch, Lsn, NodeId, SnapshotId, VolumeId};
 use std::collections::BTreeSet;
@@ -118,6 +118,26 @@ impl Catalogue {
             self.volumes.put(held);
         }
         Ok(())
+    }
+
+    /// Whether a snapshot that awaits the next engine survives skipped epochs.
+    #[must_use]
+    pub fn rebinds_snapshots(&self) -> bool {
+        self.feature_level() >= FeatureLevel::V9
+    }
+
+    /// Binds the snapshots that await the volume's next engine to the epoch after `last`. No engine can
+    /// have logged them, because their epoch has not been granted.
+    pub(in crate::catalogue) fn rebind_snapshots(&mut self, volume: &Volume, last: Epoch) {
+        if !self.rebinds_snapshots() || last <= volume.epoch {
+            return;
+        }
+        let next = SnapshotStage::Creating(volume.epoch.next());
+        let waiting = self.snapshots_of(volume.id).filter(|it| it.stage == next);
+        for snapshot in waiting.cloned().collect::<Vec<_>>() {
+            self.snapshots
+                .put(Snapshot { stage: SnapshotStage::Creating(last.next()), ..snapshot });
+        }
     }
 
     /// Gives a volume without an engine a maintenance engine on `node`, and returns whether it did.

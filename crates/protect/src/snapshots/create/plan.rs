@@ -121,11 +121,19 @@ pub(super) struct Intent {
     pub(super) label: Vec<u8>,
     pub(super) volume: VolumeId,
     pub(super) volume_name: VolumeName,
-    pub(super) epoch: Epoch,
+    epoch: Epoch,
     pub(super) has_clients: bool,
 }
 
 impl Intent {
+    /// The epoch that the snapshot is bound to now. It rises if the engine skips epochs before it starts.
+    pub(super) fn epoch(&self, catalogue: &Catalogue) -> Epoch {
+        match catalogue.snapshot(self.id.whole()).map(|it| it.stage) {
+            Some(SnapshotStage::Creating(epoch)) => epoch,
+            _ => self.epoch,
+        }
+    }
+
     /// The snapshot on each further stripe, whose engine has logged it together with the first.
     pub(super) fn further_stripes(&self) -> impl Iterator<Item = Self> {
         self.id.stripes().skip(1).map(|id| Self { id, label: Vec::new(), ..self.clone() })
@@ -162,6 +170,23 @@ pub(crate) fn is_void(catalogue: &Catalogue, id: SnapshotId, epoch: Epoch) -> bo
 mod tests {
     use super::*;
     use holdfast_fixtures::{VOLUME, begin_snapshot, copy, one_volume, take_snapshot};
+    use holdfast_meta::{Command, FeatureLevel, ProgressChange};
+
+    #[test]
+    fn an_intent_follows_an_engine_that_skips_epochs_from_level_9_on() {
+        for (level, bound) in [(FeatureLevel::V8, 1), (FeatureLevel::V9, 8)] {
+            let (mut catalogue, id) = (one_volume(), SnapshotId::from_u128(1));
+            catalogue.apply(&Command::RaiseFeatureLevel { level }).unwrap();
+            begin_snapshot(&mut catalogue, 1, Some("a"));
+            let intent = intents(&catalogue, &[id]).unwrap().unwrap().remove(0);
+            let (volume, node, last) = (VOLUME, copy(1).node, Epoch::new(7));
+            let skip = ProgressChange::SkipEpochs { volume, node, last };
+            catalogue.apply(&Command::Progress(skip)).unwrap();
+            catalogue.apply(&Command::GrantEpoch { volume, node, expected: last }).unwrap();
+            assert_eq!(intent.epoch(&catalogue), Epoch::new(bound));
+            assert_eq!(is_void(&catalogue, id, Epoch::new(bound)), level == FeatureLevel::V8);
+        }
+    }
 
     #[test]
     fn a_repeated_request_continues_where_the_first_one_stopped() {
