@@ -67,16 +67,16 @@ impl Catalogue {
                 && it.unconfirmed.is_none()
         })?;
         let label = held.replica_label.as_ref().filter(|it| Some(it.cluster) == self.cluster())?;
-        // An engine may find the other history before its node reports. Its epoch and its set then
-        // prove nothing new, but the volume must still get what no recovery takes from the replica.
+        // An engine may find the other history before its node reports. Its epoch then proves nothing
+        // new, but the record must still supersede its label. A recovery clears the doubt, and a
+        // label that stayed newer would reopen the choice.
         let has_diverged = stripe.doubts.get(&held.replica) == Some(&Doubt::Diverged);
-        if has_diverged && !stripe.volume.lags_behind(label) {
+        let is_label_newer = stripe.predates(incarnation, label);
+        if has_diverged && !is_label_newer && !stripe.volume.lags_behind(label) {
             return None;
         }
         let has_later_epoch = held.promised > stripe.volume.epoch && held.history == stripe.history;
-        let is_newer = has_later_epoch
-            || stripe.predates(incarnation, label)
-            || stripe.has_missed_recovery(label);
+        let is_newer = has_later_epoch || is_label_newer || stripe.has_missed_recovery(label);
         is_newer.then_some(NewerReplica {
             stripe: held.stripe,
             replica: held.replica,

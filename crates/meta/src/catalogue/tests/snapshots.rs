@@ -293,6 +293,25 @@ fn a_diverged_replica_still_gives_its_volume_the_later_size() {
 }
 
 #[test]
+fn the_choice_of_the_current_history_supersedes_the_set_of_a_diverged_replica() {
+    let mut catalogue = sample();
+    catalogue.cluster_mut().id = Some(ClusterId::from_u128(1));
+    let (incarnation, mut held) = (crate::Incarnation::FIRST, replica_with_later_epoch(&catalogue));
+    held.replica_label.as_mut().unwrap().set.generation = Generation::new(9);
+    let mut volume = demo(&catalogue).clone();
+    volume.stripes[0].doubts.insert(held.replica, crate::Doubt::Diverged);
+    catalogue.volumes.put(volume);
+    let newer = catalogue.newer_replica(incarnation, &held).unwrap();
+    catalogue.mark_outdated(incarnation, 1, &[newer]);
+
+    let current = demo(&catalogue).stripes[0].set.members[1];
+    for step in catalogue.recovery_steps(held.stripe, current, HistoryId::from_u128(77)).unwrap() {
+        catalogue.apply(&step).unwrap();
+    }
+    assert_eq!(catalogue.newer_replica(incarnation, &held), None);
+}
+
+#[test]
 fn a_replica_with_a_forgotten_epoch_cancels_a_pending_revert() {
     let mut catalogue = sample();
     catalogue.cluster_mut().id = Some(ClusterId::from_u128(1));
