@@ -122,6 +122,8 @@ impl Catalogue {
             if self.engine_node(&volume).is_none() {
                 volume.epoch = volume.epoch.max(newer.promised);
             }
+            // The other replicas may confirm the set before this one reports its label.
+            self.learn_size(&mut volume, newer.size_bytes);
             match (&stripe.unconfirmed, newer.is_node_restored) {
                 (Some(_), _) => {}
                 (None, true) => {

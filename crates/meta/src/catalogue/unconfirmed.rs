@@ -134,6 +134,14 @@ impl Catalogue {
         self.node(node).is_some_and(|known| known.name == super::nodes::lost_name(node))
     }
 
+    /// Takes the size in a label of any rank. A resize changes no rank, and a detached volume does not
+    /// log it. Release 0.8 takes the size only together with a newer set.
+    pub(super) fn learn_size(&self, volume: &mut Volume, size_bytes: u64) {
+        if self.feature_level() >= crate::FeatureLevel::V9 {
+            volume.size_bytes = volume.size_bytes.max(size_bytes);
+        }
+    }
+
     fn learn(
         &mut self,
         volume: &mut Volume,
@@ -157,6 +165,7 @@ impl Catalogue {
             }
             (unconfirmed.incarnation, unconfirmed.is_open) = (label.incarnation, false);
         }
+        self.learn_size(volume, label.map_or(0, |it| it.size_bytes));
         // The replica's log has reached this size, and volumes never shrink.
         volume.size_bytes = volume.size_bytes.max(report.blocks * BLOCK_BYTES as u64);
         // Ignore a replica of another history, unless it is the survivor of a volume recovery and

@@ -62,6 +62,26 @@ fn no_epoch_is_granted_before_a_majority_reports_its_labels() {
 }
 
 #[test]
+fn a_label_of_the_same_rank_restores_a_resize_that_no_log_has() {
+    for (level, factor) in [(crate::FeatureLevel::V8, 1), (crate::FeatureLevel::V9, 2)] {
+        let mut old = in_cluster();
+        old.cluster_mut().stored_level = level;
+        let size_bytes = old.volume(VOLUME).unwrap().size_bytes;
+        let mut held = label_report(&old, 1);
+        held.replica_label.as_mut().unwrap().size_bytes = 2 * size_bytes;
+
+        let mut newer = old.newer_replica(Incarnation::FIRST, &held).unwrap();
+        newer.is_node_restored = true;
+        let (mut outdated, mut recovered) = (old.clone(), brought_back(&old));
+        outdated.mark_outdated(Incarnation::FIRST, 1, &[newer]);
+        recovered.apply(&remind(1, held)).unwrap();
+        for catalogue in [outdated, recovered] {
+            assert_eq!(catalogue.volume(VOLUME).unwrap().size_bytes, factor * size_bytes);
+        }
+    }
+}
+
+#[test]
 fn a_newer_label_corrects_the_replica_set() {
     let old = in_cluster();
     // Replica 4 replaced replica 1, so later writes may exist only on replicas 3 and 4.
