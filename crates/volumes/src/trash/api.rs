@@ -6,12 +6,14 @@ use super::{
     purge,
 };
 use crate::{creation::both, provisioning};
+use futures_util::future::join_all;
 use holdfast_api::types::{
     ApiResult, DeletedVolume, Expect, PurgeVolume, Reason, TrashVolume, UndeleteVolume,
 };
 use holdfast_cluster::{
     Cluster, Scope,
     api::{errors, preconditions},
+    peer::QueryError,
 };
 use holdfast_meta::{Catalogue, Command, ProposeError, StripeRef, TrashChange, Volume, VolumeName};
 use holdfast_types::{ReplicaId, advice};
@@ -44,6 +46,11 @@ pub async fn delete(
             preconditions::compare(cluster, &volume, expect)?;
             purge_on_request(cluster, &volume).await?;
         }
+        Deletion::AbandonCheck => {
+            preconditions::compare(cluster, &volume, expect)?;
+            let command = plan::abandon_check(&volume, &missing_voters(cluster, &volume).await)?;
+            cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+        }
         Deletion::Delete => {
             let command = Command::DeleteVolume { volume: volume.id };
             preconditions::propose(cluster, &volume, expect, command).await?;
@@ -55,6 +62,21 @@ pub async fn delete(
         }
     }
     Ok(())
+}
+
+/// The voters whose nodes were removed, or report their disks without them. Silence is no evidence.
+async fn missing_voters(cluster: &Cluster, volume: &Volume) -> Vec<ReplicaId> {
+    let mut asked = Vec::new();
+    for voter in volume.stripes.iter().flat_map(|it| &it.set.members) {
+        asked.push(async move {
+            let is_missing = match cluster.volume_report(voter.node, volume.id).await {
+                Ok(report) => report.replicas.iter().all(|it| it.replica != voter.replica),
+                Err(error) => matches!(error, QueryError::NoNode(_)),
+            };
+            is_missing.then_some(voter.replica)
+        });
+    }
+    join_all(asked).await.into_iter().flatten().collect()
 }
 
 async fn purge_on_request(cluster: &Cluster, volume: &Volume) -> ApiResult<()> {

@@ -5,17 +5,24 @@ use holdfast_api::types::{
 };
 use holdfast_cluster::api::errors;
 use holdfast_local::clock::format_time;
-use holdfast_meta::{Catalogue, FeatureLevel, LifecyclePhase, TrashTerm, Volume, VolumeName};
-use holdfast_types::advice;
+use holdfast_meta::{
+    Catalogue, Command, FeatureLevel, LifecyclePhase, SnapshotChange, Stripe, TrashTerm, Volume,
+    VolumeName,
+};
+use holdfast_types::{ReplicaId, advice};
 
 /// The most volumes of one name that an error lists.
 const NAMED_MAX: usize = 5;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Deletion {
-    Trash { keep_s: u64 },
+    Trash {
+        keep_s: u64,
+    },
     Purge,
     Delete,
+    /// The volume is deleted already. See [`abandon_check`].
+    AbandonCheck,
 }
 
 /// `name` is how the request calls the volume.
@@ -25,9 +32,11 @@ pub(super) fn deletion(
     name: &str,
     trash: Option<TrashVolume>,
 ) -> ApiResult<Deletion> {
-    if volume.name.is_snapshot_view()
-        || volume.keeps_only_snapshots() && !catalogue.is_forgettable(volume)
-    {
+    let is_kept = volume.keeps_only_snapshots() && !catalogue.is_forgettable(volume);
+    if is_kept && catalogue.awaits_only_snapshot_check(volume) {
+        return Ok(Deletion::AbandonCheck);
+    }
+    if volume.name.is_snapshot_view() || is_kept {
         let message = format!("{name} is not a volume that can be deleted");
         let remedy = "delete the snapshots instead (holdfast snapshot delete)";
         return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
@@ -47,6 +56,28 @@ pub(super) fn deletion(
         _ if volume.is_in_trash() => Deletion::Purge,
         _ => Deletion::Delete,
     })
+}
+
+/// Ends the snapshot check of a deleted volume, and thus the volume, if no engine can run it without
+/// the `missing` replicas. A check that can run may find snapshots that the catalogue has forgotten.
+pub(super) fn abandon_check(volume: &Volume, missing: &[ReplicaId]) -> ApiResult<Command> {
+    let has_lost_quorum = |stripe: &Stripe| {
+        let voters = &stripe.set.members;
+        2 * voters.iter().filter(|it| missing.contains(&it.replica)).count() >= voters.len()
+    };
+    if !volume.stripes.iter().any(has_lost_quorum) {
+        let message =
+            format!("volume {} is deleted, but its replicas may still hold snapshots", volume.id);
+        let remedy = "start its nodes if they are down, and wait for the check of its snapshots";
+        return Err(conflict(message, remedy).because(Reason::Deleting));
+    }
+    Ok(Command::Snapshot(SnapshotChange::Checked {
+        stripe: volume.id.first_stripe(),
+        epoch: volume.epoch,
+        found: Vec::new(),
+        lost: Vec::new(),
+        complete: true,
+    }))
 }
 
 /// The claim of a reservation takes seconds. An undeletion lifts the volume's term meanwhile, so that it
@@ -144,7 +175,7 @@ pub(super) fn time(at_s: u64) -> String {
 mod tests {
     use super::*;
     use holdfast_fixtures::{VOLUME, after};
-    use holdfast_meta::{Command, TrashChange};
+    use holdfast_meta::TrashChange;
 
     fn trashed() -> (Catalogue, Volume) {
         after(&[Command::Trash(TrashChange::Put { volume: VOLUME, now_s: 1, keep_s: 60 })])
@@ -164,6 +195,18 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[test]
+    fn a_deleted_volume_stops_waiting_for_its_check_only_without_its_replicas() {
+        let check = Command::Snapshot(SnapshotChange::RequestCheck(VOLUME));
+        let (mut catalogue, volume) = after(&[check, Command::DeleteVolume { volume: VOLUME }]);
+        assert_eq!(deletion(&catalogue, &volume, "demo", None).ok(), Some(Deletion::AbandonCheck));
+        assert!(abandon_check(&volume, &[]).is_err());
+
+        let all = Vec::from_iter(volume.stripes[0].set.members.iter().map(|it| it.replica));
+        catalogue.apply(&abandon_check(&volume, &all).unwrap()).unwrap();
+        assert_eq!(catalogue.volume(VOLUME).unwrap().phase, LifecyclePhase::Deleting);
     }
 
     #[test]

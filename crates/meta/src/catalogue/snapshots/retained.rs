@@ -43,6 +43,14 @@ impl Catalogue {
             && !self.snapshots_of(volume.id).any(Snapshot::is_listed)
     }
 
+    /// Whether a deleted volume lists no snapshot, and stays because a check may still find some.
+    #[must_use]
+    pub fn awaits_only_snapshot_check(&self, volume: &Volume) -> bool {
+        volume.keeps_only_snapshots()
+            && volume.snapshots_unchecked
+            && !self.snapshots_of(volume.id).any(Snapshot::is_listed)
+    }
+
     /// Deletes a retained volume with its last snapshot. Until then, its head is reverted to the
     /// newest snapshot, so that it holds no space of its own.
     pub(super) fn settle_retained(&mut self, id: VolumeId) {
