@@ -287,7 +287,8 @@ pub enum Command {
         rules: PlacementRules,
     },
     /// Marks a replica to be replaced on another disk. It stays until its replacement is in sync.
-    /// Naming its current disk cancels the move.
+    /// Naming its current disk cancels the move. From feature level 9 on, a voter's replacement may
+    /// be an existing learner.
     MoveReplica {
         /// The replica's stripe.
         stripe: StripeId,

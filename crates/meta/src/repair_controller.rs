@@ -69,7 +69,7 @@ pub struct ObservedState {
     /// The replicas that will not come back in sync, so that only a new replica can take their place.
     pub lost: BTreeSet<ReplicaId>,
     /// The lost replicas that an engine can still copy, because only another part of their drive has
-    /// failed.
+    /// failed, or because their node keeps the files open.
     pub still_readable: BTreeSet<ReplicaId>,
     /// How long each replica of a volume without an engine has been damaged or behind.
     pub outdated_ms: BTreeMap<ReplicaId, u64>,
@@ -261,8 +261,17 @@ impl StripePlanner<'_> {
     }
 
     fn has_readable_majority(&self) -> bool {
-        let members = &self.stripe.set.members;
-        2 * members.iter().filter(|copy| self.is_readable(copy)).count() > members.len()
+        2 * self.sources() > self.stripe.set.members.len()
+    }
+
+    /// The number of voters that a new replica can be copied from. The engine may reach one whose node
+    /// does not answer the controller.
+    fn sources(&self) -> usize {
+        let in_sync = self.observed.served.get(&self.stripe.id);
+        let is_source = |copy: &&ReplicaMember| {
+            self.is_readable(copy) || in_sync.is_some_and(|it| it.contains(&copy.replica))
+        };
+        self.stripe.set.members.iter().filter(is_source).count()
     }
 
     fn is_leaving(&self, copy: &ReplicaMember) -> bool {
@@ -372,6 +381,9 @@ impl StripePlanner<'_> {
         if let Some(spare) = set.learners.iter().find(|copy| self.is_superseded(copy, in_sync)) {
             return Some(self.drop(spare));
         }
+        if let Some(release) = self.release_voter_for_learner(in_sync) {
+            return Some(release);
+        }
         if !self.can_use_replica() {
             return None;
         }
@@ -418,9 +430,10 @@ impl StripePlanner<'_> {
         })
     }
 
-    /// Whether the volume has an engine, or has the quorum for a maintenance engine.
+    /// Whether the volume has an engine and a voter to copy from, or has the quorum for a maintenance
+    /// engine. An engine outlives the loss of all its replicas.
     fn can_serve(&self) -> bool {
-        self.observed.served.contains_key(&self.stripe.id)
+        self.observed.served.contains_key(&self.stripe.id) && self.sources() > 0
             || self.stripe.volume.attached.is_none() && self.has_readable_majority()
     }
 

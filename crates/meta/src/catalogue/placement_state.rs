@@ -6,7 +6,7 @@
 use super::limits::{check_limits, check_tags};
 use super::repair_state::check_generation;
 use super::{Catalogue, IndexKey, ReplicaMember, SchedulingState};
-use crate::{CommandOutcome, CommandResult, Rejected, Tags};
+use crate::{CommandOutcome, CommandResult, FeatureLevel, Rejected, Tags};
 use holdfast_types::{DiskId, DriveId, Generation, NodeId, ReplicaId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -214,7 +214,13 @@ impl Catalogue {
             return Err(Rejected::NoReplica { volume: volume.id, replica });
         };
         check_generation(&held.set, generation)?;
-        if copy.disk != to && held.set.all().any(|other| other.node == node) {
+        let is_successor = |other: &ReplicaMember| {
+            self.feature_level() >= FeatureLevel::V9
+                && other.disk == to
+                && held.set.learners.contains(other)
+                && held.set.members.contains(&copy)
+        };
+        if copy.disk != to && held.set.all().any(|it| it.node == node && !is_successor(it)) {
             return Err(Rejected::Members("each member must be on a different node".to_owned()));
         }
         // A new generation invalidates all proposals that were based on the old set.

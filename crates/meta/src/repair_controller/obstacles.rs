@@ -7,7 +7,10 @@ use super::{
     Pass, StripePlanner,
     space::{fullness, limits},
 };
-use crate::{Command, Fullness, PartRef, ReplicaMember, catalogue::COPIES_MAX, planner::Refusal};
+use crate::{
+    Command, FeatureLevel, Fullness, PartRef, ReplicaMember, catalogue::COPIES_MAX,
+    planner::Refusal,
+};
 use holdfast_types::{DiskId, NodeId, ReplicaId};
 use std::collections::BTreeSet;
 
@@ -71,11 +74,31 @@ impl StripePlanner<'_> {
         Some(self.move_to(failed, to))
     }
 
+    /// Schedules a failed voter to move to a learner that is in sync, but finds the set complete. The
+    /// engine keeps a voter that still streams, because it does not know that the drive has failed.
+    pub(super) fn release_voter_for_learner(
+        &self,
+        in_sync: &BTreeSet<ReplicaId>,
+    ) -> Option<Command> {
+        let set = &self.stripe.set;
+        let staying = || set.members.iter().filter(|it| !self.is_leaving(it));
+        if staying().count() < self.wanted() || self.catalogue.feature_level() < FeatureLevel::V9 {
+            return None;
+        }
+        let failed = staying().find(|it| self.observed.still_readable.contains(&it.replica))?;
+        let can_vote = |it: &&ReplicaMember| {
+            in_sync.contains(&it.replica)
+                && !self.needs_replacement(it)
+                && self.on_node(it.node).count() == 1
+        };
+        Some(self.move_to(failed, set.learners.iter().find(can_vote)?.disk))
+    }
+
     /// Exactly half of the members intersect every majority, so they hold every committed write, and
     /// an engine can shrink the set to them. It does so only if the others must be replaced anyway.
     pub(super) fn can_shrink_to_half(&self) -> bool {
         let members = &self.stripe.set.members;
-        2 * self.present().count() == members.len()
+        2 * self.sources() == members.len()
             && members.iter().all(|it| !self.observed.is_missing(it) || self.needs_replacement(it))
     }
 

@@ -163,7 +163,8 @@ impl StripePlanner<'_> {
         leaving: &ReplicaMember,
     ) -> Result<Option<DiskId>, DrainObstacle> {
         let (stripe, set) = (self.stripe, &self.stripe.set);
-        if !self.can_serve() {
+        // With fewer than half of its voters, an engine cannot change the set.
+        if !self.can_serve() || 2 * self.sources() < set.members.len() {
             return Err(DrainObstacle::Unavailable(stripe.volume.shown_name()));
         }
         let stays = |copy: &&ReplicaMember| !self.needs_replacement(copy);

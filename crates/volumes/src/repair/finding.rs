@@ -90,6 +90,18 @@ pub(super) fn classify(
     }
 }
 
+/// Whether a replica on a failed drive can still be read: its part is intact, or it streams from open files.
+pub(super) fn is_at_risk(
+    states: &NodeStates,
+    catalogue: &Catalogue,
+    stripe: StripeRef<'_>,
+    copy: &ReplicaMember,
+) -> bool {
+    states.report(copy.node).is_some_and(|it| it.is_on_surviving_part(copy.replica))
+        || seen_by_engine(states, catalogue, stripe, copy)
+            .is_some_and(|(member, _)| member.state == ReplicaState::Streaming)
+}
+
 /// The replica and the commit LSN, according to the engine of the current epoch if it serves.
 fn seen_by_engine<'a>(
     states: &'a NodeStates,

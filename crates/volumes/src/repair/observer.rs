@@ -5,7 +5,7 @@
 mod tests;
 
 use super::{
-    finding::{Finding, ProgressMark, classify, is_in_sync},
+    finding::{Finding, ProgressMark, classify, is_at_risk, is_in_sync},
     stuck::{avoid_unfit_nodes, awaits_engine, is_left_over, must_yield, unable_nodes, volumes_of},
 };
 use holdfast_api::types::VolumeState;
@@ -122,9 +122,7 @@ impl Observer {
             if finding == Finding::Slow && before.is_none_or(|it| it.finding != finding) {
                 self.newly_slow.push((stripe.id, copy.node));
             }
-            if finding == Finding::DiskFailed
-                && reports.get(&copy.node).is_some_and(|it| it.is_on_surviving_part(copy.replica))
-            {
+            if finding == Finding::DiskFailed && is_at_risk(states, catalogue, stripe, copy) {
                 observed.still_readable.insert(copy.replica);
             }
             self.troubled.insert(copy.replica, trouble);

@@ -9,7 +9,8 @@ use holdfast_cluster::peer::{
 };
 use holdfast_fixtures::{VOLUME, copy, one_volume, take_snapshot};
 use holdfast_meta::{
-    Access, Command, DiskSpec, FillLimits, NodeSpec, SnapshotChange, repair_controller::plan,
+    Access, Command, DiskSpec, FillLimits, NodeSpec, SnapshotChange, TagOwner,
+    repair_controller::{plan, preview},
 };
 use holdfast_types::{DiskId, Lsn, SnapshotId};
 use std::time::Duration;
@@ -351,6 +352,54 @@ fn a_lost_replica_is_kept_while_the_voters_have_no_quorum() {
         );
         assert_eq!(plan(&world.catalogue, &observed, RULES, ReplicaId::random), []);
     }
+}
+
+#[test]
+fn a_voter_that_streams_from_a_failed_drive_makes_way_for_its_replacement() {
+    let mut world = World::new(Fault::DiskFailed, true, true);
+    world.is_repaired = true;
+    let [add] = plan_after(&world, &world.answers(0), 0).try_into().unwrap();
+    world.apply(add);
+    world.reconcile();
+    assert_eq!(plan_after(&world, &world.answers(0), 0), [], "an earlier release would refuse");
+    world.apply(Command::RaiseFeatureLevel { level: FeatureLevel::V9 });
+    let [release] = plan_after(&world, &world.answers(0), 0).try_into().unwrap();
+    world.apply(release);
+    let to = world.catalogue.replica_move(copy(3).replica).map(|it| it.to);
+    assert_eq!(to, Some(copy(4).disk));
+    assert_eq!(plan_after(&world, &world.answers(0), 0), []);
+}
+
+#[test]
+fn an_engine_that_has_lost_its_only_voter_gets_no_learner_and_cannot_be_drained() {
+    let mut world = World::new(Fault::DiskFailed, true, true);
+    world.apply(Command::SetReplicas { volume: VOLUME, replicas: 1, min_replicas: 1 });
+    world.set_voters(vec![copy(2).replica, copy(3).replica]);
+    world.set_voters(vec![copy(3).replica]);
+    for replica in [copy(1).replica, copy(2).replica] {
+        let generation = world.volume().stripes[0].set.generation;
+        world.apply(Command::DropReplica { stripe: VOLUME.first_stripe(), generation, replica });
+    }
+    world.reconcile();
+    let answers = world.answers(0);
+    assert_eq!(plan_after(&world, &answers, 3600), []);
+    let (observed, drive) = (facts(&world, &answers).observed, copy(3).disk.drive());
+    let drain = preview::drain(&world.catalogue, &observed, RULES, TagOwner::Disk(drive));
+    assert_eq!((drain.moves.len(), drain.stuck.len()), (0, 1));
+}
+
+#[test]
+fn an_at_risk_voter_that_is_half_of_its_set_gets_a_maintenance_engine() {
+    let mut world = World::new(Fault::DiskFailed, true, false);
+    world.set_voters(vec![copy(2).replica, copy(3).replica]);
+    world.apply(Command::Detach { volume: VOLUME });
+    let mut observed = facts(&world, &world.answers(0)).observed;
+    observed.lost.insert(copy(2).replica);
+    assert_eq!(plan(&world.catalogue, &observed, RULES, ReplicaId::random), []);
+    observed.still_readable.insert(copy(2).replica);
+    let (epoch, node) = (world.volume().epoch, Some(copy(2).node));
+    let commands = plan(&world.catalogue, &observed, RULES, ReplicaId::random);
+    assert_eq!(commands, [Command::MaintenanceAttach { volume: VOLUME, epoch, node }]);
 }
 
 fn report(states: &mut NodeStates, node: NodeId) -> &mut NodeReport {
