@@ -102,6 +102,7 @@ mod proofs {
         Event, Mutant, Sickness, assert_caught, assert_passes, assert_repeats, scenario, simulator,
         with_tenants,
     };
+    use clap::ValueEnum as _;
 
     #[test]
     fn a_secure_campaign_among_faults_repeats_exactly() {
@@ -155,11 +156,16 @@ mod proofs {
     }
 
     #[test]
-    fn sick_links_and_followers_pause_clients_no_longer_than_the_manual_says() {
-        use Sickness::{CleanStop, FrozenFollower, HungLink, LostQuorum, OneWayLink, SlowDisk};
-        let sicknesses = [SlowDisk, HungLink, OneWayLink, FrozenFollower, CleanStop, LostQuorum];
-        let scenario = scenario(1, Event::QuietFaults, &sicknesses);
-        assert_passes(&simulator(None).run(&scenario).unwrap(), "6 quiet faults");
+    fn each_quiet_fault_has_the_pauses_and_reports_of_the_manual() {
+        // With these seeds, clients write under most faults, and the hung metadata store is the leader's.
+        const FIRST_SEED: u64 = 1560;
+        let quiet = Sickness::value_variants().iter().filter(|it| it.can_be_quiet(true));
+        let simulator = simulator(None);
+        // Upkeep can end a campaign after any fault, so each has its own.
+        for (seed, kind) in (FIRST_SEED..).zip(quiet) {
+            let run = simulator.run(&scenario(seed, Event::QuietFaults, &[*kind])).unwrap();
+            assert_passes(&run, "1 quiet faults");
+        }
     }
 
     #[test]
