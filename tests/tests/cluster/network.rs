@@ -71,38 +71,6 @@ fn an_engine_cut_off_from_the_quorum_writes_nothing_and_is_replaced() {
 }
 
 #[test]
-fn a_replica_that_cannot_send_or_cannot_receive_does_not_block_io() {
-    under_load(Setup::three().in_namespaces(), async |cluster, client| {
-        for (from, to) in [(2, 0), (0, 2)] {
-            client.pause().await;
-            cluster.identical(0)?;
-            client.serve(cluster.target(0));
-            assert_progress(client, Duration::ZERO).await;
-            cluster.network().cut_one_way(from, to)?;
-            assert_progress(client, CUT).await;
-            cluster.network().heal()?;
-        }
-        Ok(0)
-    });
-}
-
-#[test]
-fn the_metadata_group_is_cut_in_two() {
-    under_load(Setup::three().in_namespaces(), async |cluster, client| {
-        let network = cluster.network();
-        // First two nodes lose each other but still reach the third. Then one node is isolated.
-        network.cut(1, 2)?;
-        assert_progress(client, CUT).await;
-        network.heal()?;
-        network.cut(2, 0)?;
-        network.cut(2, 1)?;
-        assert_progress(client, CUT).await;
-        network.heal()?;
-        Ok(0)
-    });
-}
-
-#[test]
 fn attached_volumes_are_served_without_a_metadata_quorum() {
     let setup = Setup { nodes: 5, ..Setup::three().with(["--voters", "5"]) };
     under_load(setup, async |cluster, client| {

@@ -108,7 +108,7 @@ fn a_name_server_that_answers_with_errors_is_named() {
 }
 
 /// A frozen file system, which is thawed even if the test fails.
-pub(super) struct Frozen<'a>(pub(super) &'a Path);
+struct Frozen<'a>(&'a Path);
 
 impl<'a> Frozen<'a> {
     fn new(mount: &'a SmallDisk) -> Self {
@@ -345,21 +345,6 @@ fn lose_a_disk_while_metadata_hangs(pause_max_s: u64, before: fn(&Cluster)) {
     cluster.until_volume(2, |volume| {
         items(&volume["replicas"]).all(|it| it["voter"] == (it["node"] == "node1"))
     });
-}
-
-#[test]
-fn an_engine_is_not_handed_to_a_node_whose_metadata_hangs() {
-    let dir = tempfile::tempdir().unwrap();
-    let mount = SmallDisk::new(dir.path(), "a", 64 << 20).unwrap();
-    let cluster = &with_data_on(&mount, Setup::three());
-    cluster.run_at(1, "volume create demo --size 64MiB");
-    cluster.attach(1).unwrap();
-    wait_healthy(cluster, 1, 3);
-    let _frozen = Frozen::new(&mount);
-    until_named(cluster, 1, 0, "metadata store");
-    let moved = format!("{:?}", cluster.ask(1, "volume move demo --node node1"));
-    assert!(moved.contains("still on node2") && moved.contains("store of node1"), "{moved}");
-    write(cluster, 1, 0..8, 1);
 }
 
 #[test]

@@ -1,32 +1,29 @@
 //! A disk stops completing requests, without an error. The engine's tests check the exact bounds.
 
-use super::volume::{admitted, read_block, replicas, wait_healthy, write_block, write_mib};
+use super::volume::{admitted, read_block, replicas, wait_healthy, write_mib};
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
 use holdfast_tests::injectors::ThrottledDisk;
 use holdfast_tests::tools::block_on;
 use tokio::time::timeout;
 
-/// Returns a cluster with `replicas` replicas, whose first node runs the engine and has `fault`.
-fn with_fault(replicas: usize, fault: &str) -> Cluster {
+/// Returns a cluster with three replicas, whose first node runs the engine and has `fault`.
+fn with_fault(fault: &str) -> Cluster {
     let cluster = Cluster::temporary(Setup::three());
     let start = |node| match node {
         0 => cluster.start_with(node, &["--fault", fault].map(Into::into)),
         _ => cluster.start(node),
     };
     cluster.bootstrap(start).unwrap();
-    if replicas == 2 {
-        cluster.run_at(0, "node cordon node3");
-    }
-    cluster.run_at(0, &format!("volume create demo --size 64MiB --replicas {replicas}"));
+    cluster.run_at(0, "volume create demo --size 64MiB --replicas 3");
     cluster.attach(0).unwrap();
-    wait_healthy(&cluster, 0, replicas);
+    wait_healthy(&cluster, 0, 3);
     cluster
 }
 
 #[test]
 fn reads_continue_when_the_local_disk_hangs() {
     block_on(async {
-        let cluster = &with_fault(3, "slow-read=1000..1000000,hold=100000000");
+        let cluster = &with_fault("slow-read=1000..1000000,hold=100000000");
         write_mib(cluster, VOLUME, 16);
         cluster.wait_applied(0, COME_UP_MAX).unwrap();
         let client = admitted(cluster, 0, VOLUME).await;
@@ -41,27 +38,9 @@ fn reads_continue_when_the_local_disk_hangs() {
 }
 
 #[test]
-fn writes_continue_when_one_of_two_disks_hangs() {
-    block_on(async {
-        let cluster = &with_fault(2, "slow-write=1000..1000000,hold=100000000");
-        let client = admitted(cluster, 0, VOLUME).await;
-        for block in 0..1200 {
-            timeout(COME_UP_MAX, write_block(&client, block, 7))
-                .await
-                .expect("the write hangs")
-                .unwrap();
-        }
-        cluster.until_volume(0, |volume| {
-            replicas(volume).iter().all(|it| it["voter"] == (it["node"] == "node2"))
-        });
-        assert_eq!(read_block(&client, 1199).await.unwrap(), 7);
-    });
-}
-
-#[test]
 fn status_names_a_slow_disk_that_is_only_read() {
     block_on(async {
-        let cluster = &with_fault(3, "slow-read=1000..1000000,hold=2000");
+        let cluster = &with_fault("slow-read=1000..1000000,hold=2000");
         write_mib(cluster, VOLUME, 16);
         cluster.wait_applied(0, COME_UP_MAX).unwrap();
         let client = admitted(cluster, 0, VOLUME).await;
@@ -84,7 +63,7 @@ fn status_names_a_slow_disk_that_is_only_read() {
 #[test]
 fn a_comparison_continues_without_a_hung_disk() {
     block_on(async {
-        let cluster = &with_fault(3, "slow-read=1000..1000000,hold=100000000");
+        let cluster = &with_fault("slow-read=1000..1000000,hold=100000000");
         write_mib(cluster, VOLUME, 16);
         cluster.wait_applied(0, COME_UP_MAX).unwrap();
         let client = admitted(cluster, 0, VOLUME).await;

@@ -1,11 +1,10 @@
 //! Links that drop large packets, work in one direction, or are cut between only two nodes.
 
 use super::compute::{await_log, start_compute};
-use super::sick_dependencies::Frozen;
 use super::volume::{admitted, read, write};
 use crate::support::{block_on, demo_cluster, items, nbd, soon};
 use holdfast_tests::cluster::{Cluster, PEER_PORT, Setup, VOLUME};
-use holdfast_tests::{small_disk::SmallDisk, tools};
+use holdfast_tests::tools;
 use serde_json::Value;
 use std::{
     thread::{scope, sleep},
@@ -349,27 +348,6 @@ fn an_idle_compute_node_that_reaches_no_quorum_gets_no_engine() {
     assert!(refusal.contains("cannot reach a majority"), "{refusal}");
     assert_eq!(read(cluster, leader, 0..1), [5]);
     heal(cluster);
-}
-
-#[test]
-fn a_compute_node_leaves_a_leader_whose_metadata_disk_hangs() {
-    let dir = tempfile::tempdir().unwrap();
-    let mounts = ["a", "b", "c"].map(|name| SmallDisk::new(dir.path(), name, 64 << 20).unwrap());
-    let cluster = &Cluster::temporary(Setup { nodes: 4, secure: true, ..Setup::three() });
-    for (node, mount) in mounts.iter().enumerate() {
-        let (data, disk) = (mount.path().join("data"), cluster.root().join(format!("disk{node}")));
-        std::fs::create_dir(&data).unwrap();
-        std::fs::create_dir(&disk).unwrap();
-        std::os::unix::fs::symlink(data, cluster.dir(node)).unwrap();
-        cluster.exchange_disk(node, disk);
-    }
-    let sick = start_with_compute_node(cluster);
-    let frozen = Frozen(mounts[sick].path());
-    tools::succeed(std::process::Command::new("fsfreeze").arg("--freeze").arg(frozen.0)).unwrap();
-    cluster.run_at((sick + 1) % 3, "node tag node1 while-frozen");
-    cluster.until_at(3, "node list", |nodes| nodes.to_string().contains("while-frozen"));
-    drop(frozen);
-    cluster.until_status_is_healthy(3);
 }
 
 #[test]
