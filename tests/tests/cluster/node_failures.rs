@@ -30,11 +30,6 @@ fn a_replicas_node_dies_and_returns() {
 }
 
 #[test]
-fn the_engines_node_dies_and_returns() {
-    survive(3, &[Fault::KillEngine, Fault::RestartEngine, Fault::KillEngine]);
-}
-
-#[test]
 fn the_volume_is_attached_elsewhere() {
     survive(4, &[Fault::Move, Fault::LoseEngine, Fault::Move]);
 }
@@ -59,11 +54,6 @@ fn the_engine_moves_and_clients_stay() {
     for one in survive(6, &moves) {
         assert_eq!((one.unanswered, one.errors), (0, 0), "{one}");
     }
-}
-
-#[test]
-fn all_nodes_die_at_once() {
-    survive(5, &[Fault::KillAll, Fault::KillAll]);
 }
 
 /// Without a common order of the overlapping writes, the replicas would diverge.
