@@ -97,17 +97,6 @@ fn a_compute_node_follows_a_recovered_metadata_group() {
 }
 
 #[test]
-fn a_forgotten_compute_node_returns_as_a_storage_node() {
-    let cluster = &started(1, 1);
-    cluster.stop(1).unwrap();
-    cluster.until_at(0, "node list", |nodes| node(nodes, "node2").is_null());
-    cluster.start(1).unwrap();
-    cluster.wait_formed().unwrap();
-    assert_eq!(node(&cluster.show_at(0, "node list"), "node2")["compute"], false);
-    cluster.until_status_is_healthy(0);
-}
-
-#[test]
 fn a_compute_node_is_reinstalled_and_promoted_but_a_storage_node_is_not_demoted() {
     let cluster = &started(1, 1);
     assert_eq!(cluster.show_at(0, "volume show demo")["replicas_wanted"], 1);

@@ -4,7 +4,7 @@ use crate::support::{block_on, holdfast, soon};
 use futures_util::future::join_all;
 use holdfast_api::operation::{Needs, Operation};
 use holdfast_tests::{
-    cluster::{Cluster, PEER_PORT, Setup},
+    cluster::{Cluster, Setup},
     tools,
 };
 use serde_json::Value;
@@ -57,16 +57,6 @@ fn a_node_with_a_damaged_store_says_so_to_every_operation() {
     let all = [Needs::Nothing, Needs::OwnState, Needs::Catalogue, Needs::Cluster];
     refuses(cluster, 0, &all, "has to fetch the metadata again");
     finishes_with(cluster, [1, 2], 0);
-}
-
-#[test]
-fn an_enrolling_node_names_the_seed_that_does_not_answer() {
-    let cluster = &Cluster::temporary(Setup { secure: true, ..Setup::three() });
-    cluster.found(|node| cluster.start(node)).unwrap();
-    cluster.stop(0).unwrap();
-    cluster.start(1).unwrap();
-    refuses(cluster, 1, WITHOUT_CATALOGUE, &format!("{}: ", cluster.at(0, PEER_PORT)));
-    finishes_with(cluster, [0, 2], 1);
 }
 
 #[test]

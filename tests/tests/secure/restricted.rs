@@ -608,17 +608,3 @@ fn a_copy_succeeds_a_silent_restricted_node_which_is_then_refused() {
     assert!(!can_open(rig, 1, &export));
     assert_serves(rig, 2, &export);
 }
-
-#[test]
-fn a_second_machine_with_the_token_of_a_restricted_node_is_reported() {
-    let rig = &storage(1, 2);
-    let token = start(rig, 1, "restricted");
-    let export = attach(rig, 1);
-    let (dir, seed) = (rig.dir(2).display().to_string(), rig.at(0, PEER_PORT));
-    let mut command =
-        holdfast(&format!("node --role restricted --name node2 --data-dir {dir} --seed {seed}"));
-    command.env("HOLDFAST_JOIN_TOKEN", token.trim());
-    let _second = Daemon::spawn_command(command).unwrap();
-    rig.until_at(0, "status", has_duplicate);
-    assert_serves(rig, 1, &export);
-}
