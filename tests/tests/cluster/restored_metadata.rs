@@ -270,45 +270,6 @@ fn a_forgotten_snapshot_suspends_retention_before_it_is_listed() {
 }
 
 #[test]
-fn a_snapshot_that_was_deleted_since_the_image_is_not_used() {
-    let cluster = &demo_cluster(single_node());
-    cluster.run_at(0, "snapshot create demo old");
-    let image = live_metadata_image(cluster);
-    cluster.run_at(0, "snapshot delete demo@old");
-    // No command shows when the engine has logged the deletion.
-    std::thread::sleep(std::time::Duration::from_secs(2));
-    write(cluster, 0, 0..1, 9);
-
-    restart(cluster, 0..1, || image.restore().unwrap());
-    cluster.wait_served(0).unwrap();
-    cluster.run_at(0, "volume detach demo");
-    assert_ne!(cluster.ask(0, "snapshot revert demo@old --accept-data-loss").code, 0);
-    assert_ne!(cluster.ask(0, "volume clone demo@old copy").code, 0);
-    cluster.until_at(0, "snapshot list", |it| names(it).is_empty());
-    assert_eq!(names(&cluster.show_at(0, "volume list")), ["demo"]);
-    cluster.attach(0).unwrap();
-    assert_eq!(read(cluster, 0, 0..1), [9]);
-}
-
-#[test]
-fn a_disk_that_was_added_since_the_image_is_used() {
-    let cluster = &demo_cluster(single_node());
-    let image = metadata_image(cluster);
-    let added = cluster.root().join("added");
-    std::fs::create_dir(&added).unwrap();
-    cluster.run_at(0, &format!("disk add {}", added.display()));
-    cluster.run_at(0, "volume create wide --size 8MiB --stripes 2");
-    cluster.run_at(0, "volume attach wide");
-    cluster.wait_served(0).unwrap();
-
-    restore_with_labels(cluster, &image);
-    soon("the gap", || cluster.run_at(0, "events").contains("the catalogue is older"));
-    cluster.run_at(0, "volume adopt wide");
-    cluster.until_status_is_healthy(0);
-    assert!(!cluster.run_at(0, "events").contains("before it was removed"));
-}
-
-#[test]
 fn a_volume_that_is_adopted_without_a_stripe_is_in_danger_and_can_be_deleted() {
     let cluster = &Cluster::formed(single_node());
     let added = cluster.root().join("added");

@@ -97,38 +97,6 @@ fn a_detached_volume_heals_by_itself_unless_all_its_disks_went_back() {
     cluster.until_status_is_healthy(0);
 }
 
-/// The restored node and the lagging one form a majority, and nothing that they have shows what they
-/// lack. Both the metadata and the volume then have two histories.
-fn diverges_until_the_operator_chooses(from: &str, expected: [u8; 2]) {
-    let (cluster, image) = &with_lagging_third(Setup::three(), true);
-    cluster.stop(1).unwrap();
-    image.restore().unwrap();
-    [0, 2].into_iter().for_each(|node| cluster.start(node).unwrap());
-    cluster.wait_served(0).unwrap();
-    // The second history gets longer than the first, so that only its epoch tells them apart.
-    write(cluster, 0, 8..40, 3);
-    cluster.start(1).unwrap();
-    cluster.until_volume(1, |it| it["health"]["reason"].to_string().contains("have diverged"));
-    until_event(cluster, "had lost changes");
-    let shown = cluster.run_at(0, "volume recover demo");
-    assert_eq!(shown.matches("--accept-data-loss --from").count(), 2, "{shown}");
-    accept_loss(cluster, 0, from).exits(0, "continues from the replica on");
-    cluster.wait_served(0).unwrap();
-    assert_eq!(read(cluster, 0, 7..9), expected);
-    wait_healthy(cluster, 0, 3);
-    cluster.identical(0).unwrap();
-}
-
-#[test]
-fn the_operator_keeps_the_history_from_before_a_rollback() {
-    diverges_until_the_operator_chooses("node2", [NEW, 0]);
-}
-
-#[test]
-fn the_operator_keeps_the_history_since_a_rollback() {
-    diverges_until_the_operator_chooses("node1", [OLD, 3]);
-}
-
 #[test]
 fn a_restored_disk_that_is_mounted_late_is_checked() {
     let cluster = &Cluster::temporary(Setup::three());

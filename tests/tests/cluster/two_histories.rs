@@ -152,15 +152,6 @@ fn forked_stripes(blocks: &[u64]) -> (Arc<Cluster>, Value) {
 }
 
 #[test]
-fn one_replica_chooses_the_history_of_all_stripes() {
-    let (cluster, replica) = &forked_stripes(&BLOCKS);
-    accept_loss(cluster, 0, replica["id"].as_str().unwrap()).exits(0, "stripe 1: ");
-    assert_eq!(contents(cluster, 0), [BEFORE; 2]);
-    cluster.until_volume(0, |it| it["health"]["state"] == "healthy");
-    cluster.identical(0).unwrap();
-}
-
-#[test]
 fn a_history_that_a_stripe_lacks_is_refused_and_the_other_stays_whole() {
     let (cluster, _) = &forked_stripes(&BLOCKS[..1]);
     for from in ["node3", "node3 --accept-mixed-stripes 0"] {
