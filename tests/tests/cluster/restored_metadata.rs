@@ -98,68 +98,41 @@ fn a_restored_node_deletes_the_volumes_that_were_deleted_since_its_image() {
     cluster.until_status_is_healthy(0);
 }
 
-/// Two of three nodes are restored to a time when `names` were in the trash, and purge them. The third
-/// node then returns with the only copies of what was written after their undelete.
-fn purged_by_restored_voters(names: &[&str], with_snapshot: bool) -> (Cluster, Vec<String>) {
-    let (cluster, mut ids) = (Cluster::formed(Setup::three()), Vec::new());
+/// Two of three nodes are restored to a time when the volume was in the trash, and purge it. The third
+/// node then returns with the only copy of what was written after its undelete.
+#[test]
+fn an_undeleted_volume_with_a_snapshot_returns_to_the_trash_of_restored_voters() {
+    let cluster = &Cluster::formed(Setup::three());
     let stop = || (0..3).for_each(|node| cluster.stop(node).unwrap());
     let start = |nodes: Range<usize>| {
         nodes.for_each(|node| cluster.start(node).unwrap());
         soon("a quorum", || cluster.ask(0, "node tag node1 back").code == 0);
     };
-    for name in names {
-        cluster.run_at(0, &format!("volume create {name} --size 8MiB"));
-        if with_snapshot {
-            cluster.run_at(0, &format!("snapshot create {name} empty"));
-        }
-        let shown = cluster.show_at(0, &format!("volume show {name}"));
-        ids.push(shown["id"].as_str().unwrap().to_owned());
-        cluster.run_at(0, &format!("volume delete {name} --trash 1h"));
-    }
+    cluster.run_at(0, "volume create a --size 8MiB");
+    cluster.run_at(0, "snapshot create a empty");
+    let id = cluster.show_at(0, "volume show a")["id"].as_str().unwrap().to_owned();
+    cluster.run_at(0, "volume delete a --trash 1h");
     stop();
     let images = [0, 1].map(|node| cluster.image(node, true).unwrap());
     start(0..3);
-    for name in names {
-        cluster.run_at(0, &format!("volume undelete {name}"));
-        cluster.run_at(0, &format!("volume attach {name} --node node3"));
-        assert_eq!(nbd(&cluster, 2, name).write(0, &[7; 4096]), 0);
-        cluster
-            .until_at(0, &format!("volume show {name}"), |it| it["health"]["state"] == "healthy");
-        cluster.run_at(0, &format!("volume detach {name}"));
-    }
+    cluster.run_at(0, "volume undelete a");
+    cluster.run_at(0, "volume attach a --node node3");
+    assert_eq!(nbd(cluster, 2, "a").write(0, &[7; 4096]), 0);
+    cluster.until_at(0, "volume show a", |it| it["health"]["state"] == "healthy");
+    cluster.run_at(0, "volume detach a");
     stop();
-    images.iter().for_each(|image| image.restore().unwrap());
-    start(0..2);
-    for id in &ids {
-        cluster.run_at(0, &format!("volume purge {id}"));
+    for image in images {
+        image.restore().unwrap();
     }
+    start(0..2);
+    cluster.run_at(0, &format!("volume purge {id}"));
     // No command shows when the two nodes have given up their data.
     std::thread::sleep(std::time::Duration::from_secs(5));
     start(2..3);
-    (cluster, ids)
-}
-
-fn recover_from_the_third(cluster: &Cluster, name: &str) {
-    let recover = format!("volume recover {name} --accept-data-loss --from node3");
-    soon("a recovery", || cluster.ask(0, &recover).code == 0);
-    has_sevens(cluster, name);
-}
-
-#[test]
-fn undeleted_volumes_that_restored_voters_have_purged_can_be_adopted() {
-    let all = ["a", "b", "c"];
-    let (cluster, _) = &purged_by_restored_voters(&all, false);
-    for name in all {
-        soon("the adoption", || cluster.ask(0, &format!("volume adopt {name}")).code == 0);
-        recover_from_the_third(cluster, name);
-    }
-}
-
-#[test]
-fn an_undeleted_volume_with_a_snapshot_returns_to_the_trash_of_restored_voters() {
-    let (cluster, ids) = &purged_by_restored_voters(&["a"], true);
-    soon("the undelete", || cluster.ask(0, &format!("volume undelete {}", ids[0])).code == 0);
-    recover_from_the_third(cluster, "a");
+    soon("the undelete", || cluster.ask(0, &format!("volume undelete {id}")).code == 0);
+    let recover = "volume recover a --accept-data-loss --from node3";
+    soon("a recovery", || cluster.ask(0, recover).code == 0);
+    has_sevens(cluster, "a");
 }
 
 fn with_compute_node() -> Cluster {

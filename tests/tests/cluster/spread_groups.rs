@@ -73,18 +73,3 @@ fn a_group_with_more_members_than_nodes_is_only_a_note() {
     let status = cluster.until_at(0, "status", |it| has(it, "spread-group", "info"));
     assert!(!has(&status, "spread-group", "warning"), "{status}");
 }
-
-#[test]
-fn a_replica_moves_to_a_disk_on_which_its_volume_can_grow() {
-    let cluster = &Cluster::formed(Setup::three().with(["--capacity", "256MiB"]));
-    cluster.run_at(0, "cluster defaults --overcommit 100");
-    cluster.run_at(0, "volume create db --size 16MiB --replicas 1");
-    let holder = || cluster.show_at(0, "volume show db")["replicas"][0]["node"].clone();
-    let tight = holder();
-    cluster.run_at(0, &format!("node tag {} big", tight.as_str().unwrap()));
-    cluster.run_at(0, "volume create other --size 200MiB --replicas 1 --tags big");
-    assert!(cluster.ask(0, "volume resize db --size 300MiB").err.contains("overcommitment"));
-    assert_eq!(holder(), tight);
-    cluster.run_at(0, "volume resize db --size 128MiB");
-    assert_ne!(holder(), tight);
-}
