@@ -58,6 +58,7 @@ impl ClusterView {
         });
         Evidence {
             now_ms: now_ms(),
+            catalogue: self.catalogue.clone(),
             me: self.me.id,
             stale: stale_reason(&self.meta).or_else(|| self.minority()),
             start_obstacle: context.cluster.start_obstacle(),

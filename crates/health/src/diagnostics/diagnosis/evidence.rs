@@ -9,6 +9,7 @@ use holdfast_cluster::peer::{
     HealthHistory, MapCacheSample, ObstacleKind, PathFault, ProbeReport, Subject, Topic, Vitals,
     VolumeTrace,
 };
+use holdfast_meta::Catalogue;
 use holdfast_types::{DriveId, Lsn, NodeId, StripeId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,6 +33,8 @@ pub(crate) struct Evidence {
     /// The Unix time of the evidence.
     pub(crate) now_ms: u64,
     pub(crate) history: Arc<HealthHistory>,
+    /// It names the nodes that were not asked, such as idle compute nodes.
+    pub(crate) catalogue: Arc<Catalogue>,
     /// The node that gathered the evidence.
     pub(crate) me: NodeId,
     /// Why that node has no working metadata group.
@@ -259,7 +262,8 @@ impl Evidence {
 
     pub(super) fn name(&self, node: NodeId) -> String {
         let known = self.nodes.get(&node).or_else(|| self.idle_nodes.get(&node));
-        known.map_or_else(|| node.to_string(), |node| node.name.clone())
+        let name = known.map(|it| &it.name).or_else(|| Some(&self.catalogue.node(node)?.name));
+        name.map_or_else(|| node.to_string(), String::clone)
     }
 
     /// The names of `nodes`, sorted, such as `a, b and c`.

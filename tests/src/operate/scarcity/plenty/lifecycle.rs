@@ -1,7 +1,7 @@
 //! Creates, changes, deletes and undeletes volumes.
 
 use super::model::{Held, State};
-use super::settings::{BLOCK_BYTES, GROUP, LOCK, STRIPES, Settings, TAGS};
+use super::settings::{BLOCK_BYTES, GROUP, LOCK, RESERVE, STRIPES, Settings, TAGS};
 use super::{NODES, Plenty, TRASH_S, rest};
 use crate::operate::failure::{Checked, require};
 use crate::operate::layout::MIB;
@@ -89,7 +89,12 @@ impl Plenty<'_> {
         // A full shard may give up any of its replicas, and so also the new one.
         let preview = json!({"volume": name, "preview": true});
         let plan = self.accepted("rebalance", &[], &preview).await?;
-        let is_left_alone = items(&plan["moves"]).iter().all(|it| it["from_disk"] == it["to_disk"]);
+        // A creation ranks disks by their provisioned space, and a reservation changes their usage.
+        let is_by_usage =
+            |it: &Value| settings.has(RESERVE) && text(&it["why"]).contains("less full");
+        let is_left_alone = items(&plan["moves"])
+            .iter()
+            .all(|it| it["from_disk"] == it["to_disk"] || is_by_usage(it));
         require!(is_left_alone || settings.has(GROUP), Truth, "{layout} must move at once: {plan}");
         site.journal.count("new layouts left alone");
         let volume = &self.admit(&created, settings, grown(&Image::default(), size_bytes)).volume;
