@@ -34,8 +34,8 @@ pub use sharing::{Footprint, Sharing};
 pub use space::shortfall_bytes;
 
 use crate::{
-    Catalogue, Command, FillLimits, Fullness, PartRef, RebalanceRequest, ReplicaMember, StripeRef,
-    placement, planner::Refusal,
+    Catalogue, Command, FillLimits, Fullness, LifecyclePhase, PartRef, RebalanceRequest,
+    ReplicaMember, StripeRef, placement, planner::Refusal,
 };
 use holdfast_types::{
     DiskId, DriveId, NodeId, ReplicaId, StripeId, VolumeId,
@@ -435,6 +435,18 @@ impl StripePlanner<'_> {
     fn can_serve(&self) -> bool {
         self.observed.served.contains_key(&self.stripe.id) && self.sources() > 0
             || self.stripe.volume.attached.is_none() && self.has_readable_majority()
+    }
+
+    /// Whether an engine serves the stripe, or a maintenance engine is about to be requested. One that
+    /// was requested and does not serve may wait for an operator, as after its replicas have diverged.
+    fn can_copy(&self) -> bool {
+        let volume = self.stripe.volume;
+        let gets_engine = volume.attached.is_none()
+            && volume.maintenance_node.is_none()
+            && !volume.is_unconfirmed()
+            && self.has_readable_majority();
+        volume.phase == LifecyclePhase::Active
+            && (self.observed.served.contains_key(&self.stripe.id) || gets_engine)
     }
 
     /// Whether the volume lacks a replica, and could bring one in sync.

@@ -1,7 +1,7 @@
 //! Describes the catalogue and the observed state to the [planner](crate::planner), and translates
 //! its positions back to ids.
 
-use super::{ObservedState, StripePlanner, space::clear_of};
+use super::{ObservedState, RepairPolicy, StripePlanner, space::clear_of};
 use crate::{
     Catalogue, FillLimits, Fullness, LifecyclePhase, PartRef, PlacementRules, ReplicaMember,
     StripeRef, Tag, Tags, Volume, ZonePolicy,
@@ -279,6 +279,7 @@ impl<'a> Adapter<'a> {
         cluster: &mut Cluster,
         catalogue: &Catalogue,
         observed: &ObservedState,
+        rules: RepairPolicy,
         stripes: &[StripeRef<'_>],
     ) {
         // Unreachable disks hold nothing up, because they may never return.
@@ -286,9 +287,8 @@ impl<'a> Adapter<'a> {
             |disk: DiskId| self.part(disk).filter(|_| observed.disks.contains_key(&disk));
         let mut busy = Vec::new();
         for stripe in stripes {
-            // Drains wait for busy nodes, so an unavailable volume must not keep one busy.
-            let can_copy = stripe.volume.phase == LifecyclePhase::Active
-                && (stripe.volume.attached.is_none() || observed.served.contains_key(&stripe.id));
+            // Repairs and drains wait for busy nodes, so an unavailable volume must not keep one busy.
+            let can_copy = StripePlanner { catalogue, observed, rules, stripe: *stripe }.can_copy();
             // A stalled learner must not keep other replicas from leaving its full disk.
             for copy in stripe.set.learners.iter().filter(|copy| !observed.is_missing(copy)) {
                 busy.push(copy.disk);

@@ -55,7 +55,7 @@ impl<'a> Pass<'a> {
             adapter.add(&mut cluster, case, may_move(case.stripe));
         }
         adapter.add_groups(&mut cluster, catalogue);
-        adapter.add_activity(&mut cluster, catalogue, observed, stripes);
+        adapter.add_activity(&mut cluster, catalogue, observed, rules, stripes);
         cases.sort_by_cached_key(|case| {
             let (stripe, present) = (case.stripe, case.present().count());
             let urgency = (!case.is_start_blocked(), present);

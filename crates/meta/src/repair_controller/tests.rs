@@ -508,6 +508,24 @@ fn engines_leave_nodes_that_are_drained_and_those_that_are_gone() {
     }
 }
 
+#[test]
+fn a_volume_whose_maintenance_engine_does_not_serve_keeps_no_node_busy() {
+    let mut world = RepairFixture::new(3);
+    let volume = world.volumes().remove(0);
+    let can_copy = |catalogue: &Catalogue, observed: &ObservedState| {
+        let stripe = catalogue.stripe(volume.id.first_stripe()).unwrap();
+        StripePlanner { catalogue, observed, rules: RULES, stripe }.can_copy()
+    };
+    let mut observed = world.look();
+    assert!(can_copy(&world.catalogue, &observed));
+    let node = Some(volume.stripes[0].set.members[0].node);
+    let attach = Command::MaintenanceAttach { volume: volume.id, epoch: volume.epoch, node };
+    world.apply(&attach).unwrap();
+    assert!(!can_copy(&world.catalogue, &observed));
+    observed.served.insert(volume.id.first_stripe(), BTreeSet::new());
+    assert!(can_copy(&world.catalogue, &observed));
+}
+
 seeds!(volumes_heal_automatically_and_then_nothing_moves, few: 8, proofs: 50);
 fn volumes_heal_automatically_and_then_nothing_moves(seeds: u64) {
     let mut replaced = 0;
