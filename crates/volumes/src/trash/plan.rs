@@ -6,8 +6,8 @@ use holdfast_api::types::{
 use holdfast_cluster::api::errors;
 use holdfast_local::clock::format_time;
 use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, LifecyclePhase, SnapshotChange, Stripe, TrashTerm, Volume,
-    VolumeName,
+    Catalogue, Command, Doubt, FeatureLevel, LifecyclePhase, SnapshotChange, Stripe, TrashTerm,
+    Volume, VolumeName,
 };
 use holdfast_types::{ReplicaId, advice};
 
@@ -58,18 +58,24 @@ pub(super) fn deletion(
     })
 }
 
-/// Ends the snapshot check of a deleted volume, and thus the volume, if no engine can run it without
-/// the `missing` replicas. A check that can run may find snapshots that the catalogue has forgotten.
+/// Ends the snapshot check of a deleted volume, and thus the volume, if no engine can run it: too many
+/// replicas are `missing`, or they have diverged. A check that can run may find snapshots that the
+/// catalogue has forgotten.
 pub(super) fn abandon_check(volume: &Volume, missing: &[ReplicaId]) -> ApiResult<Command> {
-    let has_lost_quorum = |stripe: &Stripe| {
+    let blocks_engine = |stripe: &Stripe| {
         let voters = &stripe.set.members;
         2 * voters.iter().filter(|it| missing.contains(&it.replica)).count() >= voters.len()
+            || stripe.has_doubt(Doubt::Diverged)
     };
-    if !volume.stripes.iter().any(has_lost_quorum) {
+    if !volume.stripes.iter().any(blocks_engine) {
         let message =
             format!("volume {} is deleted, but its replicas may still hold snapshots", volume.id);
-        let remedy = "start its nodes if they are down, and wait for the check of its snapshots";
-        return Err(conflict(message, remedy).because(Reason::Deleting));
+        let remedy = format!(
+            "start its nodes if they are down, and wait for the check of its snapshots; if the \
+             check does not end, run `holdfast volume recover {}`",
+            volume.id
+        );
+        return Err(conflict(message, &remedy).because(Reason::Deleting));
     }
     Ok(Command::Snapshot(SnapshotChange::Checked {
         stripe: volume.id.first_stripe(),
@@ -198,13 +204,17 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_volume_stops_waiting_for_its_check_only_without_its_replicas() {
+    fn a_deleted_volume_stops_waiting_for_its_check_only_if_no_engine_can_run() {
         let check = Command::Snapshot(SnapshotChange::RequestCheck(VOLUME));
         let (mut catalogue, volume) = after(&[check, Command::DeleteVolume { volume: VOLUME }]);
         assert_eq!(deletion(&catalogue, &volume, "demo", None).ok(), Some(Deletion::AbandonCheck));
         assert!(abandon_check(&volume, &[]).is_err());
 
         let all = Vec::from_iter(volume.stripes[0].set.members.iter().map(|it| it.replica));
+        let mut diverged = volume.clone();
+        diverged.stripes[0].doubts.insert(all[0], Doubt::Diverged);
+        assert!(abandon_check(&diverged, &[]).is_ok());
+
         catalogue.apply(&abandon_check(&volume, &all).unwrap()).unwrap();
         assert_eq!(catalogue.volume(VOLUME).unwrap().phase, LifecyclePhase::Deleting);
     }
