@@ -172,12 +172,19 @@ impl GroupInner {
         if last.index <= applied.index || self.log_id_at(last.index).await == Some(last) {
             return last.index <= applied.index;
         }
-        let Some(address) = self.member_addresses().remove(&candidate) else { return false };
+        self.candidate_log_id_at(candidate, applied.index).await.is_some_and(|id| id != applied)
+    }
+
+    /// The id of a candidate's entry at `index`, if it answers and its log holds one.
+    pub(super) async fn candidate_log_id_at(&self, candidate: NodeId, index: u64) -> Option<LogId> {
+        let address = self.member_addresses().remove(&candidate)?;
         // A candidate that this node cannot call must still get its vote in time.
         let within = Duration::from_millis(self.shared.config.heartbeat_ms);
-        let request = GroupRequest::LogIdAt { index: applied.index };
-        let answer = self.shared.ask(Some(candidate), &address, request, within).await;
-        matches!(answer, Ok(GroupResponse::Recalled { last: Some(id), .. }) if LogId::from(id) != applied)
+        let request = GroupRequest::LogIdAt { index };
+        match self.shared.ask(Some(candidate), &address, request, within).await {
+            Ok(GroupResponse::Recalled { last, .. }) => last.map(LogId::from),
+            _ => None,
+        }
     }
 
     /// The id of this node's entry at `index`, if its log holds one.

@@ -130,6 +130,7 @@ impl GroupInner {
                     return stopped(cause);
                 }
                 if self.has_other_history(from, rpc.last_log_id).await {
+                    self.give_up_lost_entry_of(from).await;
                     return stopped("it has applied entries that the candidate lacks");
                 }
                 match self.raft.vote(rpc).await {

@@ -43,6 +43,8 @@ pub(crate) struct GroupInner {
     pub(crate) obstacle: Mutex<Option<String>>,
     /// The last entry that peers remember this node acknowledging, if its log has lost it.
     pub(crate) lost_log_id: Option<LogId>,
+    /// That entry is known to belong to another history than the entries that this node has applied.
+    pub(crate) is_lost_entry_forked: watch::Sender<bool>,
     /// A lower bound for the end of the log before a rollback that the catalogue has revealed.
     pub(crate) rolled_back_from: OnceLock<LogId>,
     /// The last entry in the log when this process started.
@@ -148,6 +150,7 @@ impl GroupInner {
             contacts: Mutex::new(contacts),
             obstacle: Mutex::default(),
             lost_log_id: lost,
+            is_lost_entry_forked: watch::Sender::new(false),
             rolled_back_from: OnceLock::new(),
             opened_at,
             written_ms,

@@ -113,21 +113,55 @@ pub(super) async fn take_over(
     Ok(lost_id)
 }
 
+/// Whether a log that is applied up to `applied` has an entry of an earlier term in the place of `lost`.
+fn is_displaced(lost: LogId, applied: Option<LogId>) -> bool {
+    applied.is_some_and(|applied| applied.index >= lost.index && applied < lost)
+}
+
 impl GroupInner {
+    /// The lost entry, unless this node has continued in a history without it. No candidate can have
+    /// both that entry and the applied ones, so a voter that demanded both would never vote.
+    fn demanded_log_id(&self) -> Option<LogId> {
+        let lost_id = self.lost_log_id.filter(|_| !*self.is_lost_entry_forked.borrow())?;
+        (!is_displaced(lost_id, self.metrics().last_applied)).then_some(lost_id)
+    }
+
     /// Whether this node may vote for a candidate whose log ends at `last`. The candidate must also
     /// have the entries that this node has lost.
     pub(crate) fn may_vote_for(&self, last: Option<LogId>) -> bool {
-        self.lost_log_id.is_none_or(|lost_id| last >= Some(lost_id))
+        last >= self.demanded_log_id()
     }
 
-    /// Disables campaigning until this node has regained its lost entries.
+    /// Stops demanding the lost entry if `candidate`, which has another history, holds it.
+    pub(super) async fn give_up_lost_entry_of(&self, candidate: NodeId) {
+        let Some(lost_id) = self.demanded_log_id() else { return };
+        if self.candidate_log_id_at(candidate, lost_id.index).await == Some(lost_id) {
+            self.is_lost_entry_forked.send_replace(true);
+        }
+    }
+
+    /// Disables campaigning until this node has regained its lost entries, or no longer demands them.
     pub(crate) async fn campaign_when_caught_up(self: Arc<Self>) {
         let Some(lost_id) = self.lost_log_id else { return };
         self.abstain(Abstention::LostEntries, true);
-        let mut data = self.raft.data_metrics();
-        if data.wait_for(|data| data.last_log >= Some(lost_id)).await.is_ok() {
+        let (mut data, mut forked) =
+            (self.raft.data_metrics(), self.is_lost_entry_forked.subscribe());
+        let settled = data.wait_for(|data| {
+            data.last_log >= Some(lost_id) || is_displaced(lost_id, data.last_applied)
+        });
+        let may_campaign = tokio::select! {
+            is_running = async { settled.await.is_ok() } => is_running,
+            is_running = async { forked.wait_for(|it| *it).await.is_ok() } => is_running,
+        };
+        if may_campaign {
             self.abstain(Abstention::LostEntries, false);
-            tracing::info!("this node's metadata has caught up");
+            match self.demanded_log_id() {
+                Some(_) => tracing::info!("this node's metadata has caught up"),
+                None => tracing::warn!(
+                    "the metadata group has continued without the entries that this node has lost, \
+                     so this node takes part in elections again"
+                ),
+            }
         }
     }
 }
@@ -137,6 +171,18 @@ mod tests {
     use super::*;
     use crate::raft::RaftId;
     use openraft::LeaderId;
+
+    #[test]
+    fn only_an_applied_entry_of_an_earlier_term_displaces_a_lost_one() {
+        let node_id = RaftId(NodeId::from_u128(1));
+        let id = |term, index| LogId { leader_id: LeaderId { term, node_id }, index };
+        assert!(!is_displaced(id(5, 20), None));
+        for (term, index, expected) in
+            [(3, 19, false), (3, 20, true), (3, 30, true), (5, 20, false), (6, 30, false)]
+        {
+            assert_eq!(is_displaced(id(5, 20), Some(id(term, index))), expected, "{term} {index}");
+        }
+    }
 
     #[test]
     fn the_latest_reported_state_is_kept() {
