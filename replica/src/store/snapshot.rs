@@ -8,7 +8,7 @@ use super::{
     forest::{Frozen, Lineage, MapId, Residency, Retention},
     volume::StoredReplica,
 };
-use holdfast_types::{HistoryId, Lsn, SnapshotId, StripeId};
+use holdfast_types::{Lsn, SnapshotId, StripeId};
 use holdfast_wire::snapshot::{FrozenMap, Revert, SnapshotReport, SourceMaps};
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
@@ -455,16 +455,16 @@ impl SlotStore {
         Some((self.volumes.frozen(oldest)?.id, lsn_of(oldest)))
     }
 
-    /// Returns the newest usable frozen map of a volume and history in a range of LSNs.
+    /// Returns the newest usable frozen map of a volume in a range of LSNs whose state is `wanted`.
     pub(crate) fn newest_frozen(
         &self,
         stripe: StripeId,
-        history: HistoryId,
         lsns: RangeInclusive<Lsn>,
+        wanted: impl Fn(&VolumeState) -> bool,
     ) -> Option<SnapshotId> {
         let fits = |index: &u32| {
             self.volumes.is_named(*index)
-                && self.volumes.get(*index).is_some_and(|it| it.state.history == history)
+                && self.volumes.get(*index).is_some_and(|it| wanted(&it.state))
         };
         Some(self.volumes.frozen(self.volumes.frozen_of(stripe, lsns).rfind(fits)?)?.id)
     }

@@ -6,10 +6,10 @@
 //! sharing. The plan depends only on the two stores, so an interrupted catch-up just plans again.
 
 use crate::disk_store::{
-    rebuild::ancestry::{Ancestry, Target},
+    rebuild::ancestry::{Ancestry, Branch, Target},
     state::replica::Replica,
 };
-use crate::store::{MapId, SlotStore};
+use crate::store::{MapId, SlotStore, VolumeState};
 use holdfast_types::{
     Lsn, SnapshotId,
     mutant::{self, Mutant},
@@ -169,10 +169,24 @@ impl<'source, 'sink> Planner<'source, 'sink> {
         for branch in self.ancestry.branches(target) {
             if newest.is_none_or(|ancestor| ancestor.lsn < branch.end) {
                 let lsns = branch.since..=branch.end;
-                let held = self.store.newest_frozen(branch.stripe, branch.history, lsns);
+                let held =
+                    self.store.newest_frozen(branch.stripe, lsns, |it| self.is_on(branch, it));
                 newest = newest.max(held.and_then(usable));
             }
         }
         newest
+    }
+
+    /// Whether a frozen map on this disk, whose LSN lies in `branch`, counts as a state of that branch.
+    ///
+    /// After a rollback, two logs have the same history id and other records at the same LSNs. Only the
+    /// sink's log was compared with the source's, so the maps that an earlier replica has left do not
+    /// count. Neither do those of a clone's origin once `volume recover` has chosen one of its logs.
+    fn is_on(&self, branch: Branch, map: &VolumeState) -> bool {
+        let is_same_log = match branch.stripe == self.sink.stripe {
+            true => map.replica == self.sink.id,
+            false => self.store.volume(branch.stripe).is_none_or(|it| it.history == branch.history),
+        };
+        is_same_log && map.history == branch.history
     }
 }

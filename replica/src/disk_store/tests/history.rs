@@ -1,7 +1,11 @@
 //! Tests of starting a new history from one surviving replica.
 
-use super::rig::{TestStore, Writer, history};
-use holdfast_types::{Epoch, HistoryId, StripeId};
+use super::{
+    pair::small_options,
+    rig::{MIB, TestStore, Writer, history},
+    snapshot_rig::Subject,
+};
+use holdfast_types::{Epoch, HistoryId, SnapshotId, StripeId};
 use holdfast_wire::{RecordOp, Refusal};
 
 const VOLUME: StripeId = StripeId::from_u128(5);
@@ -138,4 +142,41 @@ fn a_new_history_caps_the_commit_lsn_at_the_end_of_the_log() {
         held.commit_lsn
     );
     assert!(held.applied_lsn.get() <= 3);
+}
+
+/// A disk whose replica has written these slots, and then taken a snapshot.
+fn with_snapshot(seed: u64, slots: &[u64]) -> (TestStore, Subject, SnapshotId) {
+    let mut rig = TestStore::with(seed, 64 * MIB, small_options());
+    let mut subject = Subject::create(&mut rig, 5);
+    for slot in slots {
+        subject.write(&mut rig, slot * 16, 16);
+    }
+    let snapshot = subject.snapshot(&mut rig);
+    rig.drain();
+    (rig, subject, snapshot)
+}
+
+#[test]
+fn a_rebuild_does_not_build_on_a_snapshot_of_the_log_that_was_given_up() {
+    let (mut source, mut chosen, _) = with_snapshot(5, &[0, 1, 2, 3]);
+    let (mut sink, given_up, snapshot) = with_snapshot(6, &[0, 4]);
+    // The clone keeps the snapshot's map on the disk.
+    let clone = given_up.clone_of(&mut sink, snapshot, 2);
+    sink.delete_replica(given_up.id);
+    chosen.add_replica(&mut sink);
+    assert_eq!(chosen.fetch(&mut source, &mut sink, |_, _, _| true), Some(4));
+    chosen.check(&mut sink);
+    clone.check(&mut sink);
+}
+
+#[test]
+fn a_clone_of_the_log_that_was_given_up_does_not_build_on_a_snapshot_of_the_chosen_one() {
+    let (mut source, given_up, snapshot) = with_snapshot(7, &[0, 1, 2, 3]);
+    let (mut sink, ..) = with_snapshot(8, &[0, 4]);
+    begin(&mut sink, 4, NEXT).unwrap();
+    sink.drain();
+    let mut clone = given_up.clone_of(&mut source, snapshot, 2);
+    clone.add_replica(&mut sink);
+    assert_eq!(clone.fetch(&mut source, &mut sink, |_, _, _| true), Some(4));
+    clone.check(&mut sink);
 }
