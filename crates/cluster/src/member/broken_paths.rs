@@ -45,6 +45,11 @@ impl BrokenPaths {
         let rank = |node: NodeId| (self.lost_peers(node), node);
         self.0.iter().map(|&(from, to)| rank(from).max(rank(to)).1).collect()
     }
+
+    /// The suspects that have lost several peers. One broken link does not show which of its ends is sick.
+    pub fn culprits(&self) -> BTreeSet<NodeId> {
+        self.suspects().into_iter().filter(|node| self.lost_peers(*node) > 1).collect()
+    }
 }
 
 impl Cluster {

@@ -78,9 +78,10 @@ pub(crate) async fn choose_members(
     let nodes = Vec::from_iter(holders.iter().map(|it| it.node));
     // The vitals can be slow, and matter only if there is a choice.
     let vitals = (holders.len() > usize::from(count)).then_some(Topic::Vitals);
-    let topics = Vec::from_iter(vitals.into_iter().chain([Topic::Faults]));
+    let topics = Vec::from_iter(vitals.into_iter().chain([Topic::Faults, Topic::PathFaults]));
     let states = cluster.states(&Scope::disks(nodes.clone()), &topics).await;
-    let unfit = nodes.into_iter().filter(|it| states.unfit(*it).is_some()).collect();
+    let mut unfit = states.broken_paths().culprits();
+    unfit.extend(nodes.into_iter().filter(|it| states.unfit(*it).is_some()));
     let (catalogue, hung) = (cluster.catalogue(), states.hung_drives());
     let holders = plan::rank(&catalogue, source, holders, rules, (wishes, [short_nodes, &unfit]))?;
     Ok(plan::place(&catalogue, volume, (holders, &hung), rules, wishes, count))

@@ -50,9 +50,7 @@ pub(super) fn avoid_unfit_nodes(
             .filter(|it| misses_changes(states, **it) || has_choice && is_cut_off(**it));
         observed.unfit_hosts.extend(barred.map(|node| (volume.id, *node)));
     }
-    // One broken link does not show which of its ends is sick.
-    let mut sick = paths.suspects();
-    sick.retain(|node| paths.lost_peers(*node) > 1);
+    let mut sick = paths.culprits();
     sick.extend(&observed.unfit_nodes);
     let drives = catalogue.drives().filter(|drive| sick.contains(&drive.node));
     observed.avoided_drives.extend(drives.map(|drive| drive.id));
