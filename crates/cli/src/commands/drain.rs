@@ -149,7 +149,10 @@ async fn data_left(
         }
         DrainTarget::Disk(id) if left.is_empty() => {
             let disks = client.disks().await?;
-            let deletes = disks.iter().any(|disk| disk.id == id && disk.replicas > 0);
+            // A failed or missing disk deletes nothing, and can be removed as it is.
+            let mut working =
+                disks.iter().filter(|it| it.backend.is_some() && it.failure.is_none());
+            let deletes = working.any(|disk| disk.id == id && disk.replicas > 0);
             left.extend(deletes.then(|| DELETING.to_owned()));
         }
         DrainTarget::Disk(_) => {}
