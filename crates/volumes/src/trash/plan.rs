@@ -72,8 +72,8 @@ pub(super) fn abandon_check(volume: &Volume, missing: &[ReplicaId]) -> ApiResult
             format!("volume {} is deleted, but its replicas may still hold snapshots", volume.id);
         let remedy = format!(
             "start its nodes if they are down, and wait for the check of its snapshots; if the \
-             check does not end, run `holdfast volume recover {}`",
-            volume.id
+             check does not end, run `{}`",
+            advice::recover(&volume.id.to_string())
         );
         return Err(conflict(message, &remedy).because(Reason::Deleting));
     }
