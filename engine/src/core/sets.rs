@@ -403,13 +403,13 @@ impl SetChanger<'_> {
     /// its place. That learner cannot be added first if the set already has its wanted size, or if
     /// the epoch cannot start without the absent member.
     fn set_with_room_for_learner(&self, streaming: MemberSet) -> Option<MemberSet> {
-        let current = self.set.quorums.current();
-        let can_join =
-            |learner: &MemberProgress| self.set.colocated(learner.id).and(current).is_empty();
-        if self.set.acknowledges(streaming) || !self.ready_learners().any(can_join) {
+        if self.set.acknowledges(streaming) {
             return None;
         }
-        self.smaller_set(streaming, current.without(streaming))
+        let rest = self.smaller_set(streaming, self.set.quorums.current().without(streaming))?;
+        // The learner may be on the absent member's node, after that node's disk was replaced.
+        let can_join = |it: &MemberProgress| self.set.colocated(it.id).and(rest).is_empty();
+        self.ready_learners().any(can_join).then_some(rest)
     }
 
     /// The set with the nearest learner that has caught up: in place of a leaving member on the

@@ -102,7 +102,7 @@ impl StripePlanner<'_> {
             && members.iter().all(|it| !self.observed.is_missing(it) || self.needs_replacement(it))
     }
 
-    /// Whether the engine needs a learner on a further node to start. At the volume's minimum, it
+    /// Whether the engine needs a learner to start. At the volume's minimum, it
     /// removes a missing voter only if a learner can take its place.
     pub(super) fn is_start_blocked(&self) -> bool {
         let set = &self.stripe.set;

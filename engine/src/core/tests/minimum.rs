@@ -2,11 +2,12 @@
 
 use super::rig::{PLENTY, SHRINK_AFTER, TestEngine, target};
 use crate::core::{
-    EngineEvent, MemberSet, MembershipUpdate, ReplicaTarget, SnapshotAction, StateName,
+    Colocated, EngineEvent, MemberId, MemberSet, MembershipUpdate, ReplicaTarget, SnapshotAction,
+    StateName,
 };
 use holdfast_block::{ClientIdentity, Op};
 use holdfast_replica::Tag;
-use holdfast_types::{Epoch, Generation, SnapshotId};
+use holdfast_types::{Epoch, Generation, NodeId, SnapshotId};
 use holdfast_wire::Refusal;
 use std::time::Duration;
 
@@ -133,7 +134,18 @@ fn a_lost_member_leaves_a_set_at_its_minimum_and_the_write_in_flight_waits() {
 /// The set had shrunk to members 0 and 1. Then member 1 went down, and member 2 returned.
 #[test]
 fn a_new_engine_replaces_an_absent_member_of_a_minimal_set_with_a_learner() {
-    let mut rig = TestEngine::with_set(3, 2, |config| config.target.min_replicas = 2);
+    for learners_node in [2, 1] {
+        replace_absent_member(learners_node);
+    }
+}
+
+fn replace_absent_member(learners_node: u128) {
+    let nodes = [(0, 0), (1, 1), (2, learners_node)];
+    let nodes = nodes.into_iter().map(|(id, node)| (MemberId(id), NodeId::from_u128(node)));
+    let colocated = Colocated::of(nodes);
+    let mut rig = TestEngine::with_set(3, 2, |config| {
+        config.target = ReplicaTarget { min_replicas: 2, colocated, ..config.target };
+    });
     rig.member_down(1);
     rig.promise(0, &[(4, 1)], 10);
     rig.credits(0, PLENTY);
