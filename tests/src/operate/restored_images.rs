@@ -5,6 +5,7 @@
 mod bucket;
 mod catalogues;
 mod choice;
+mod clones;
 mod judge;
 mod outdated;
 mod plan;
@@ -22,6 +23,7 @@ use crate::simulation::is_simulated;
 use crate::{Error, Result};
 use bucket::Bucket;
 use catalogues::{FUTURE, Marks, PRESENT};
+use clones::{Cloned, Era};
 use plan::{Loss, Part, Plan, shuffled};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -60,6 +62,8 @@ struct Rollback<'a> {
     plan: Plan,
     loss: Loss,
     all: Vec<Tracked>,
+    clones: Vec<Cloned>,
+    era: Era,
     bucket: Bucket<'a>,
     /// The storage nodes that take part in the running history.
     up: Vec<usize>,
@@ -94,6 +98,8 @@ impl World<'_> {
                 random: &self.random,
                 loss: plan.loss(false),
                 all: Vec::new(),
+                clones: Vec::new(),
+                era: Era::Past,
                 bucket: Bucket::new(self),
                 up: (0..plan.nodes).collect(),
                 compute_node: site.injector.cluster.guests().next(),
@@ -130,14 +136,18 @@ impl Rollback<'_> {
     async fn run(&mut self) -> Checked {
         self.write_past().await?;
         let images = self.take_images().await?;
+        self.era = Era::Future;
         self.write_future().await?;
+        self.era = Era::Present;
         let marks = Box::pin(self.restore(images)).await?;
         if !self.check_catalogues(marks).await? {
             return Ok(());
         }
+        Box::pin(self.judge_clones()).await?;
         for at in shuffled(self.random, 0..self.all.len()) {
             Box::pin(self.judge(at)).await?;
         }
+        Box::pin(self.judge_clones()).await?;
         self.bucket.audit(self.site).await?;
         self.delete_all().await
     }

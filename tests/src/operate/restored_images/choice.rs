@@ -127,11 +127,11 @@ fn is_blocked(recovery: &Value, id: &Value) -> bool {
     unlisted.any(|own| all.iter().any(|it| it["node"] == own["node"] && it["unlisted"] == false))
 }
 
-async fn report(volume: &Volume) -> Checked<Value> {
+pub(super) async fn report(volume: &Volume) -> Checked<Value> {
     volume.site.get("show_recovery", &[&volume.name]).await
 }
 
-async fn recover(volume: &Volume, from: &Value, mixed: &[u64]) -> Checked {
+pub(super) async fn recover(volume: &Volume, from: &Value, mixed: &[u64]) -> Checked {
     let request = json!({"accept_data_loss": true, "from": from, "accept_mixed_stripes": mixed});
     volume.must("recover_volume", request).await.map(drop)
 }

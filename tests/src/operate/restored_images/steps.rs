@@ -36,6 +36,7 @@ pub(super) enum Step {
     /// Drops a replica, and sometimes builds a new one.
     Replace,
     Create,
+    Clone,
     Trash,
     Undelete,
     Delete,
@@ -60,6 +61,7 @@ impl Step {
             (2, Step::Grow),
             (3, Step::Replace),
             (2, Step::Create),
+            (5, Step::Clone),
             (2, Step::Trash),
             (3, Step::Undelete),
             (2, Step::Delete),
@@ -103,6 +105,7 @@ impl Rollback<'_> {
             (Step::Create, _) => self.create().await,
             (Step::Reboot, _) => self.reboot().await,
             (Step::AddDisk, _) => self.add_disk().await,
+            (Step::Clone, Some(at)) => self.make_clone(at).await,
             (_, Some(at)) => Box::pin(self.change(step, at)).await,
             (_, None) => Ok(()),
         }
@@ -232,7 +235,7 @@ impl Rollback<'_> {
 }
 
 /// Writes to one region, and so to one stripe, or to all.
-async fn write(volume: &Volume, random: &Random) -> Checked {
+pub(super) async fn write(volume: &Volume, random: &Random) -> Checked {
     let count = volume.image().len() / MIB_BLOCKS;
     let (first, stride) = (random.index(count), usize::from(!random.one_in(3)));
     for turn in 0..random.within(WRITES) as usize {
@@ -246,18 +249,23 @@ async fn write(volume: &Volume, random: &Random) -> Checked {
 /// While a node is down, its replica is the one that goes.
 async fn replace(volume: &Volume, nodes_up: usize, random: &Random) -> Checked {
     for count in [2].into_iter().chain((nodes_up > 2 && !random.one_in(3)).then_some(nodes_up)) {
-        volume.must("set_replicas", json!({"replicas": count})).await?;
-        eventually(async || {
-            let shown = volume.show().await?;
-            let wanted = count * shown["stripes"].as_u64().unwrap_or(1) as usize;
-            let replicas = items(&shown["replicas"]);
-            let is_done = replicas.len() == wanted && replicas.iter().all(|it| it["voter"] == true);
-            require!(is_done, Progress, "a volume does not get {count} replicas: {shown}");
-            Ok(())
-        })
-        .await?;
+        set_replicas(volume, count).await?;
     }
     Ok(())
+}
+
+/// Returns once each stripe has `count` replicas, all of which vote.
+pub(super) async fn set_replicas(volume: &Volume, count: usize) -> Checked {
+    volume.must("set_replicas", json!({"replicas": count})).await?;
+    eventually(async || {
+        let shown = volume.show().await?;
+        let wanted = count * shown["stripes"].as_u64().unwrap_or(1) as usize;
+        let replicas = items(&shown["replicas"]);
+        let is_done = replicas.len() == wanted && replicas.iter().all(|it| it["voter"] == true);
+        require!(is_done, Progress, "a volume does not get {count} replicas: {shown}");
+        Ok(())
+    })
+    .await
 }
 
 /// The snapshots of the volume with this id. Those of its namesakes do not count.
