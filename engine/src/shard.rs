@@ -100,6 +100,8 @@ pub struct ShardCore {
     disks: DiskTable,
     /// Whether [`Self::allow_redirects`] has been called.
     allows_redirects: bool,
+    /// Whether [`Self::distrust_origins`] has been called.
+    distrusts_origins: bool,
     /// Whether [`Self::allow_fragments`] has been called.
     allows_fragments: bool,
     memory: EngineMemory,
@@ -141,6 +143,7 @@ impl ShardCore {
             run_queue: Rc::default(),
             disks: DiskTable::default(),
             allows_redirects: false,
+            distrusts_origins: false,
             allows_fragments: false,
             memory: EngineMemory::default(),
             attached_volumes: AttachedVolumes::default(),

@@ -237,6 +237,7 @@ pub(crate) struct SlotStore {
     blocks: BlockPool,
     /// Whether blocks may be redirected, which needs a format that release 0.5 refuses.
     allows_redirects: bool,
+    origin_logs: snapshot::OriginLogs,
     /// The next leaf of each head that is being scanned for blocks to fold.
     fold_scans: BTreeMap<u32, u64>,
     /// The checkpoint that will store the leaves that the fold scans have returned.
@@ -341,6 +342,7 @@ impl SlotStore {
         let mut store = Self {
             blocks,
             allows_redirects: superblock.block_pool.is_some(),
+            origin_logs: snapshot::OriginLogs::Unique,
             fold_scans: BTreeMap::new(),
             folded_by: 0,
             half_read: IdMap::default(),

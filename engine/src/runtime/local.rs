@@ -295,6 +295,11 @@ impl Shard {
         self.inner.core.borrow_mut().allow_redirects();
     }
 
+    /// Calls [`holdfast_replica::DiskStore::distrust_origins`] on all current and future disks.
+    pub fn distrust_origins(&self) {
+        self.inner.core.borrow_mut().distrust_origins();
+    }
+
     /// See [`holdfast_replica::DiskStore::mark_failed`].
     pub fn fail_disk(&self, disk: DiskId, cause: String) {
         self.inner.core.borrow_mut().change_disk(disk, |disk_store| disk_store.mark_failed(cause));

@@ -11,6 +11,9 @@ impl ShardCore {
     /// Adds a newly opened disk store that has received no calls. No lease may have been granted
     /// for its replicas after `since_ms`.
     pub fn add_disk(&mut self, mut disk_store: DiskStore, since_ms: u64) -> DiskIndex {
+        if self.distrusts_origins {
+            disk_store.distrust_origins();
+        }
         if self.allows_redirects {
             disk_store.allow_redirects();
         }
@@ -36,6 +39,12 @@ impl ShardCore {
         self.allows_redirects = true;
         self.disks.iter_mut().for_each(|(_, disk_store)| disk_store.allow_redirects());
         self.touch();
+    }
+
+    /// Calls [`DiskStore::distrust_origins`] on every disk store, including those added later.
+    pub fn distrust_origins(&mut self) {
+        self.distrusts_origins = true;
+        self.disks.iter_mut().for_each(|(_, disk_store)| disk_store.distrust_origins());
     }
 
     /// Removes a disk store and returns it.

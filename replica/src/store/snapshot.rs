@@ -18,7 +18,24 @@ const PIN_MS: u64 = 10_000;
 
 pub(super) const ALL_LSNS: RangeInclusive<Lsn> = Lsn::ZERO..=Lsn::new(u64::MAX);
 
+/// Whether a history id and an LSN identify one state of a clone's origin.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OriginLogs {
+    Unique,
+    /// A rollback may have left two logs with the same history id.
+    Ambiguous,
+}
+
 impl SlotStore {
+    pub(crate) fn distrust_origins(&mut self) {
+        self.origin_logs = OriginLogs::Ambiguous;
+    }
+
+    /// Whether a clone may build on a state of its origin that it knows only by its LSN.
+    pub(crate) fn trusts_origins(&self) -> bool {
+        self.origin_logs == OriginLogs::Unique
+    }
+
     /// Whether a map can be read.
     pub(crate) fn has_map(&self, map: MapId) -> bool {
         self.volumes.index(map).is_some()

@@ -5,7 +5,7 @@ use super::{Cluster, PROPOSE_MAX, REPORT_MAX, plan};
 use crate::peer::PeerQuery;
 use futures_util::future::join_all;
 use holdfast_engine::runtime::{ShardGone, ShardStatus};
-use holdfast_meta::{Catalogue, ProposeError};
+use holdfast_meta::{Catalogue, Doubt, Incarnation, ProposeError};
 use holdfast_types::{DiskId, Epoch, Lsn, ReplicaId, StripeId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -18,6 +18,8 @@ pub(super) struct RollbackCheck {
     /// could bring them up to date.
     found_at_start: Mutex<Vec<LocalReplica>>,
     done: OnceCell<()>,
+    /// Set once all shards distrust the origins of clones.
+    origins_distrusted: OnceCell<()>,
     /// The disks that have been working since they were checked.
     checked: Mutex<BTreeSet<DiskId>>,
 }
@@ -33,9 +35,32 @@ impl Cluster {
     /// Compares the disks with the node's own catalogue. Call it before any peer can connect.
     pub async fn check_disks_at_start(&self, status: &ShardStatus) -> Result<(), ShardGone> {
         self.note_catalogue_at_start(status);
+        let held =
+            Vec::from_iter(status.disks.iter().flat_map(|it| &it.replicas).map(|it| it.stripe));
+        self.guard_clones(&self.catalogue(), &held).await?;
         let found = rolled_back(&self.catalogue(), status, false);
         self.restore_promises(&found).await?;
         *self.rollback.found_at_start.lock() = found;
+        Ok(())
+    }
+
+    /// Keeps the catch-ups of clones from trusting the LSNs of their origins, if the metadata has ever lost
+    /// changes or one of `stripes` has diverged. Call it before creating the replicas that `catalogue` lists.
+    pub async fn guard_clones(
+        &self,
+        catalogue: &Catalogue,
+        stripes: &[StripeId],
+    ) -> Result<(), ShardGone> {
+        let mut known = stripes.iter().filter_map(|id| catalogue.stripe(*id));
+        let may_have_two_logs = self.meta.has_left_fork()
+            || self.last_gap() != Incarnation::FIRST
+            || known.any(|stripe| stripe.has_doubt(Doubt::Diverged));
+        if may_have_two_logs {
+            let distrust = || async {
+                self.shard.each(|shard| async move { shard.distrust_origins() }).await.map(drop)
+            };
+            self.rollback.origins_distrusted.get_or_try_init(distrust).await?;
+        }
         Ok(())
     }
 

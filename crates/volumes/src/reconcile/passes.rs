@@ -113,6 +113,7 @@ impl Reconciler {
         stripes: &[StripeId],
         unfinished: &mut BTreeSet<StripeId>,
     ) -> Result<(), NodeError> {
+        self.cluster.guard_clones(catalogue, stripes).await?;
         let mut rest = stripes;
         // An empty batch runs too, because leases and dropped replicas do not depend on it.
         loop {

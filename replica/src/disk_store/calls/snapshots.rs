@@ -119,6 +119,12 @@ impl DiskStore {
         self.storage.store.release_origin(snapshot);
     }
 
+    /// Makes the catch-up of a clone build only on maps that its source names, until the disk is closed.
+    /// After a rollback, this disk may hold another log of the origin with the same history id and LSNs.
+    pub fn distrust_origins(&mut self) {
+        self.storage.store.distrust_origins();
+    }
+
     /// Advances everything that waits for a snapshot record or for map pages.
     pub(in crate::disk_store) fn turn_snapshots(&mut self) {
         if self.snapshots.is_empty() {

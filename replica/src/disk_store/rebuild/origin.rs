@@ -28,6 +28,9 @@ impl FillHandler<'_> {
         replica_no: ReplicaNo,
         opened: &SourceState,
     ) -> Result<(), FillError> {
+        if !self.storage.store.trusts_origins() {
+            return Ok(());
+        }
         let Some(clone) = self.replicas.get(replica_no) else { return Ok(()) };
         let planner = Planner::new(clone, opened, &self.storage.store);
         let plan = planner.plan();

@@ -181,11 +181,18 @@ impl<'source, 'sink> Planner<'source, 'sink> {
     ///
     /// After a rollback, two logs have the same history id and other records at the same LSNs. Only the
     /// sink's log was compared with the source's, so the maps that an earlier replica has left do not
-    /// count. Neither do those of a clone's origin once `volume recover` has chosen one of its logs.
+    /// count. Neither do those of a clone's origin, if the node knows of a rollback or `volume recover`
+    /// has chosen one of its logs.
     fn is_on(&self, branch: Branch, map: &VolumeState) -> bool {
         let is_same_log = match branch.stripe == self.sink.stripe {
             true => map.replica == self.sink.id,
-            false => self.store.volume(branch.stripe).is_none_or(|it| it.history == branch.history),
+            false => {
+                self.store.trusts_origins()
+                    && self
+                        .store
+                        .volume(branch.stripe)
+                        .is_none_or(|it| it.history == branch.history)
+            }
         };
         is_same_log && map.history == branch.history
     }

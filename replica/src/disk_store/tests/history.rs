@@ -180,3 +180,25 @@ fn a_clone_of_the_log_that_was_given_up_does_not_build_on_a_snapshot_of_the_chos
     assert_eq!(clone.fetch(&mut source, &mut sink, |_, _, _| true), Some(4));
     clone.check(&mut sink);
 }
+
+#[test]
+fn after_a_rollback_a_clone_builds_on_nothing_that_the_other_log_of_its_origin_has_left() {
+    for (is_head_newer, is_origin_deleted) in [(false, false), (true, false), (false, true)] {
+        let (mut source, origin, snapshot) = with_snapshot(9, &[0, 1, 2, 3, 0, 1]);
+        let (mut sink, mut other, other_snapshot) = with_snapshot(10, &[0, 4]);
+        if is_head_newer {
+            other.write(&mut sink, 5 * 16, 16);
+            sink.drain();
+        }
+        let other_clone = other.clone_of(&mut sink, other_snapshot, 3);
+        if is_origin_deleted {
+            sink.delete_replica(other.id);
+        }
+        sink.disk_store.distrust_origins();
+        let mut clone = origin.clone_of(&mut source, snapshot, 2);
+        clone.add_replica(&mut sink);
+        assert_eq!(clone.fetch(&mut source, &mut sink, |_, _, _| true), Some(4));
+        clone.check(&mut sink);
+        other_clone.check(&mut sink);
+    }
+}
