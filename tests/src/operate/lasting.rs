@@ -3,6 +3,7 @@
 
 mod caller;
 mod clients;
+mod creations;
 mod disks;
 mod handovers;
 mod interruptions;
@@ -16,7 +17,9 @@ mod subject;
 mod truth;
 mod upkeep;
 mod users;
+mod views;
 mod watch;
+mod wording;
 
 pub use pairs::Pairs;
 

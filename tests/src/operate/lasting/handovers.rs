@@ -5,14 +5,15 @@ use super::caller::is_refusal;
 use super::clients::write_block;
 use super::judge::Verdict;
 use super::subject::{Kind, Subject, users};
-use super::truth::{Involved, Placement, Use, node_name};
+use super::truth::{Involved, Placement, Use, node_index, node_name};
 use super::upkeep::{POLL, SERVICE_MAX};
 use crate::chaos::FaultKind;
 use crate::chaos::injector::{FaultEdge, blocking};
 use crate::cluster::api::ApiError;
 use crate::operate::failure::{Checked, Failure, eventually};
-use crate::operate::sickness::Sickness;
+use crate::operate::sickness::{Sickness, set_health};
 use crate::operate::site::{NONE, items, text};
+use crate::simulation::is_simulated;
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -23,6 +24,8 @@ const REFUSAL_MAX: Duration = Duration::from_secs(2);
 /// A handover adds the release of the old engine, and 5 s for a sick holder of the longest log.
 const HANDOVER_MAX: Duration = Duration::from_secs(9);
 const WRITE_PAUSE: Duration = Duration::from_millis(250);
+/// A client with this pause is likely to have a request in flight when its engine is fenced.
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 impl Trial<'_> {
     /// Whether a new client gets a write through at `node` in time.
@@ -60,6 +63,70 @@ impl Trial<'_> {
         let (args, body) = ([name], json!({"node": node_name(to)}));
         let after = Placement { engine: Some(to), ..involved.volume.clone() };
         self.watch_move(subject, user, after, self.ask(id, &args, body, involved)).await
+    }
+
+    /// The leader hangs or is cut off during a move. Slow metadata stores draw the steps of the handover
+    /// apart, so that the fault can fall between any two. The move may fail, but no client may.
+    pub(super) async fn interrupt_move(&self, subject: &Subject) -> Checked {
+        let (part, site, random) = (self.part, self.site, &self.world.random);
+        let name = subject.volume.name.as_str();
+        let shown = self.observe("show_volume", &[name]).await?;
+        let leader = node_index(text(&self.observe("status", &[]).await?["cluster"]["leader"]));
+        let (volume, leader) = (Placement::of(&shown), leader.unwrap_or(part.node));
+        let (Some(engine), Some(&user)) = (volume.engine, users(&shown).first()) else {
+            return Ok(());
+        };
+        let is_fit = |it: &usize| *it <= part.nodes && !part.touches(*it);
+        let targets = (0..=part.nodes).filter(|it| *it != engine && is_fit(it));
+        let Some(&to) = random.pick(&Vec::from_iter(targets)) else { return Ok(()) };
+        let is_safe = is_simulated() && !part.kind.is_of_link() && is_fit(&user) && is_fit(&engine);
+        if !is_safe || !part.has_quorum(&volume, to) || !self.is_served(subject, user, POLL).await?
+        {
+            return Ok(());
+        }
+        let can_lose_leader = ![user, engine, to].contains(&leader)
+            && self.can_spare(leader)
+            && part.survives(&volume, leader, to);
+        let (cluster, is_over) = (&site.injector.cluster, &Cell::new(false));
+        let mut others = (0..cluster.guests().end).filter(|it| *it != leader && !part.touches(*it));
+        site.journal.fault(None, &format!("the metadata stores are slow while {name} moves"));
+        set_health(cluster.root(), "slow")?;
+        let fault = async {
+            sleep(Duration::from_millis(random.within(0..4000))).await;
+            if can_lose_leader && random.one_in(2) {
+                site.journal.fault(None, &format!("{} freezes", site.path(leader)));
+                let freeze = FaultKind::Pause(leader);
+                blocking(&site.injector, move |it| it.apply_edge(&freeze, FaultEdge::Begins))
+                    .await?;
+            } else if can_lose_leader {
+                site.journal.fault(None, &format!("{} is cut off", site.path(leader)));
+                others.clone().try_for_each(|it| cluster.network().cut(leader, it))?;
+            }
+            sleep(Duration::from_millis(random.within(1000..6000))).await;
+            site.injector.thaw(leader)?;
+            others.try_for_each(|it| cluster.network().join(leader, it))?;
+            Checked::Ok(set_health(cluster.root(), "working")?)
+        };
+        let (args, body) = ([name], json!({"node": node_name(to)}));
+        let events = async {
+            let ended = tokio::join!(site.call_at(engine, "move_volume", &args, body), fault).1;
+            sleep(POLL).await;
+            is_over.set(true);
+            ended
+        };
+        let (ended, waited) =
+            tokio::join!(events, self.longest_wait(subject, user, Some(BUSY_PAUSE), is_over));
+        let (longest, is_dropped) = ended.and(waited)?;
+        if is_dropped || longest >= SERVICE_MAX {
+            let verdict = if is_dropped { Verdict::NeedlessFailure } else { Verdict::Late };
+            let (user, to) = (node_name(user), node_name(to));
+            let detail =
+                format!("{name} at {user} with {volume} waits {longest:.1?} in a move to {to}");
+            self.convict(verdict, "a client", &detail);
+        }
+        site.journal.count("interrupted moves judged");
+        sleep(SERVICE_MAX / 3).await;
+        Ok(())
     }
 
     /// An idle compute node probes no paths, so a move has to find out that it reaches only the leader.
@@ -105,10 +172,16 @@ impl Trial<'_> {
             error
         };
         let client = |stays| self.longest_wait(subject, node, stays, is_over);
-        let (error, old, new) = tokio::join!(request, client(true), client(false));
+        let (error, old, new) = tokio::join!(request, client(Some(WRITE_PAUSE)), client(None));
         let ((old, is_dropped), (new, _)) = (old?, new?);
         let name = &subject.volume.name;
         let what = format!("{name} at {} in a move to {volume}: {error:?}", node_name(node));
+        if error.as_ref().is_some_and(is_refusal) {
+            let shown = self.observe("show_volume", &[name]).await?;
+            if volume.engine.is_some_and(|it| shown["moves_to"] == node_name(it)) {
+                self.convict(Verdict::RefusalChanged, "move_volume", &format!("it moves {what}"));
+            }
+        }
         let may_need_detour = node > part.nodes || (part.kind.is_of_link() && part.touches(node));
         let usual = part.pause_max(&Use { node, volume, writes: true, is_alone: false });
         let most = match error {
@@ -127,11 +200,12 @@ impl Trial<'_> {
     }
 
     /// Writes until `is_over`. Returns the longest wait, and whether an open connection has failed.
+    /// With `stays`, the client keeps its connection, and pauses for that long between writes.
     async fn longest_wait(
         &self,
         subject: &Subject,
         node: usize,
-        stays: bool,
+        stays: Option<Duration>,
         is_over: &Cell<bool>,
     ) -> Checked<(Duration, bool)> {
         let (mut longest, mut is_dropped, mut open, mut sent) =
@@ -147,10 +221,10 @@ impl Trial<'_> {
             };
             let outcome = timeout(SERVICE_MAX, attempt).await;
             longest = longest.max(sent.elapsed());
-            sleep(WRITE_PAUSE).await;
+            sleep(stays.unwrap_or(WRITE_PAUSE)).await;
             match outcome {
                 Ok(Ok(_)) if is_last => break,
-                Ok(Ok(connection)) => (open, sent) = (stays.then_some(connection), Instant::now()),
+                Ok(Ok(connection)) => (open, sent) = (stays.and(Some(connection)), Instant::now()),
                 Ok(Err(Failure::Other(_))) => is_dropped |= was_open,
                 Ok(Err(failure)) => return Err(failure),
                 Err(_) => {}
@@ -184,6 +258,7 @@ impl Trial<'_> {
         blocking(&site.injector, move |it| it.apply_edge(&freeze, FaultEdge::Begins)).await?;
         let is_served = self.is_served(subject, relay, SERVICE_MAX).await?;
         let all = site.call_at(relay, "status", &[], NONE).await?["conditions"].take();
+        let explained = site.call_at(relay, "explain_volume", &[name], NONE).await;
         site.injector.thaw(engine)?;
         site.journal.count(if is_served { "failovers judged" } else { "blocked failovers judged" });
         let own = items(&all).iter().filter(|it| it["subject"]["name"] == name);
@@ -197,6 +272,16 @@ impl Trial<'_> {
             self.convict(Verdict::Stuck, "a failover", &what);
         } else if !is_served && !is_named {
             self.convict(Verdict::Unreported, "a failover", &what);
+        }
+        // The frozen node is only half of the reason.
+        let is_blocker = |it: &Value| match lacks_key {
+            true => it["cause"] == "key-unavailable",
+            false => it["severity"] == "critical",
+        };
+        let findings = explained?["findings"].take();
+        if !is_served && !items(&findings).iter().any(is_blocker) {
+            let found = Vec::from_iter(items(&findings).iter().map(|it| text(&it["summary"])));
+            self.convict(Verdict::Unreported, "explain_volume", &format!("{what}, and {found:?}"));
         }
         Ok(())
     }

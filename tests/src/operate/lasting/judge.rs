@@ -3,6 +3,7 @@
 use super::requests::{Object, Request};
 use super::subject::{ARRIVING, users};
 use super::truth::{Involved, Placement, node_index, node_name};
+use super::wording::fits;
 use crate::cluster::api::ApiError;
 use crate::operate::sickness::{SickPart, Sickness, Variant};
 use crate::operate::site::{items, number, text};
@@ -67,6 +68,10 @@ pub(super) enum Verdict {
     Misplaced,
     /// An event, a listing or a command says something untrue.
     Misreported,
+    /// A condition names the sick part, but its summary or its remedy is that of another fault.
+    Misdescribed,
+    /// Two views of one node, or two ways to do one thing, disagree.
+    Inconsistent,
     /// A node exceeds its memory budget.
     OverBudget,
 }
@@ -75,9 +80,11 @@ impl Verdict {
     /// How long a report may deserve this verdict. With `is_exact`, nothing but the fault delays it.
     pub(super) fn tolerance(self, kind: Sickness, is_exact: bool) -> Duration {
         match self {
-            Self::Unreported if is_exact => NAMING_MAX / 2,
+            Self::Unreported | Self::Misdescribed if is_exact => NAMING_MAX / 2,
             Self::Unreported | Self::FalseHealth if kind.is_of_bucket() => TARGET_NAMING_MAX,
-            Self::Unreported | Self::FalseHealth | Self::FalseAlarm => NAMING_MAX,
+            Self::Unreported | Self::FalseHealth | Self::FalseAlarm | Self::Misdescribed => {
+                NAMING_MAX
+            }
             _ => MISTAKE_MAX,
         }
     }
@@ -265,6 +272,9 @@ pub(super) fn conditions(
     let mistakes = all.iter().filter(|it| is_blame(it) && !is_effect(it) && !is_named_by(part, it));
     let mut found: Vec<_> = mistakes.map(|it| (Verdict::WrongBlame, describe(it))).collect();
     let mut named = all.iter().filter(|it| is_named_by(part, it));
+    if let Some(it) = named.clone().next().filter(|_| !named.clone().any(|it| fits(part, it))) {
+        found.push((Verdict::Misdescribed, format!("{} {}", describe(it), text(&it["remedy"]))));
+    }
     let is_complete = match part.kind.is_of_disk() || part.kind.is_of_process() {
         true => part.sick_nodes().all(|node| named.clone().any(|it| it["node"] == node_name(node))),
         false => named.next().is_some(),
@@ -460,7 +470,7 @@ mod tests {
     fn a_status_names_the_fault_or_admits_that_it_does_not_know() {
         let verdicts = |asked, down: &str, stale: Option<&str>, voters: &[usize]| {
             let report = json!({
-                "conditions": [{"cause": "node-down", "node": down}],
+                "conditions": [{"cause": "node-down", "node": down, "summary": "is cut", "remedy": "network"}],
                 "cluster": {"stale": stale}, "volumes": [volume(voters)],
             });
             let found = status(at_node2(Sickness::IsolatedNode), true, asked, &report);

@@ -9,6 +9,7 @@ use crate::operate::reports::OF_BACKUPS;
 use crate::operate::sickness::{SickPart, Sickness, Variant};
 use crate::operate::site::{NONE, items, text};
 use crate::operate::volume::serial;
+use futures_util::future::join_all;
 use serde_json::json;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -16,6 +17,8 @@ use tokio::time::sleep;
 /// A change reaches every working catalogue within this time, if only on a detour.
 const SPREAD_MAX: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_secs(1);
+/// The reads that ask every node, apart from those that are polled.
+const GATHERED: [&str; 5] = ["audit", "events", "list_strays", "list_transfers", "activity"];
 
 /// The node that an event calls sick, or whose disk it does.
 fn blamed(event: &str) -> Option<usize> {
@@ -92,7 +95,7 @@ impl Trial<'_> {
     }
 
     /// A change reaches every node that has the metadata, and the audit log says whose entries it lacks.
-    pub(super) async fn check_records(&self) -> Checked {
+    pub(super) async fn check_records(&self, marks: &[String]) -> Checked {
         let (part, site, witness) = (self.part, self.site, self.witness);
         if part.has_metadata(witness) {
             let (mark, began) = (self.change_at(witness).await?, Instant::now());
@@ -110,20 +113,67 @@ impl Trial<'_> {
             site.call_at(witness, "tag_node", &[&node_name(witness)], json!({"remove": [mark]}))
                 .await?;
         }
-        let remarks =
-            blocking(&site.injector, move |it| it.cluster.try_cli(witness, &["audit"])).await?.err;
+        join_all(
+            (0..=part.nodes).filter(|it| part.runs(*it)).map(|it| self.check_gathered(it, marks)),
+        )
+        .await
+        .into_iter()
+        .collect()
+    }
+
+    /// Leaves an entry in the audit log of each storage node, and returns the words that mark them.
+    pub(super) async fn mark_logs(&self) -> Checked<Vec<String>> {
+        let mut marks = Vec::new();
+        for node in 0..self.part.nodes {
+            let mark = format!("mark{}x", serial());
+            self.site
+                .call_at(node, "tag_node", &[&node_name(node)], json!({"remove": [mark]}))
+                .await?;
+            marks.push(mark);
+        }
+        Ok(marks)
+    }
+
+    /// Each answer that `asked` gathers from all nodes comes in time. The audit log has the mark of
+    /// each node or names it as missing, and lacks only those that the fault hides.
+    async fn check_gathered(&self, asked: usize, marks: &[String]) -> Checked {
+        let (part, site) = (self.part, self.site);
+        join_all(GATHERED.map(|id| self.report(asked, id))).await;
+        let command = ["audit", "--since", "1h"];
+        let output =
+            blocking(&site.injector, move |it| it.cluster.try_cli(asked, &command)).await?;
         // A short log may pass a wrong MTU, and a frozen file system may serve reads.
         let is_frozen = part.kind.freezes_files() || part.variant == Variant::HungAudit;
-        let is_uncertain = is_frozen || part.kind == Sickness::LostQuorum;
-        for node in (0..part.nodes).filter(|it| !(is_uncertain && part.is_sick(*it))) {
+        for (node, mark) in marks.iter().enumerate() {
+            let is_uncertain = (is_frozen && part.is_sick(node))
+                || (part.kind == Sickness::LostQuorum
+                    && (part.is_sick(node) || part.is_sick(asked)))
+                || (part.variant == Variant::Congested
+                    && part.touches(node)
+                    && part.touches(asked));
             let is_unreadable = part.is_sick(node) && part.variant == Variant::RefusingAudit;
-            let is_missing = is_unreadable || !part.is_connected(node);
-            if remarks.contains(&node_name(node)) != is_missing {
-                let detail = format!("{remarks:?} is wrong about {}", node_name(node));
+            let is_hidden = is_unreadable || !part.reaches(asked, node);
+            let is_named = output.err.contains(&node_name(node));
+            if is_named == output.out.contains(mark) || (is_named != is_hidden && !is_uncertain) {
+                let (asked, node) = (node_name(asked), node_name(node));
+                let detail = format!("at {asked}, {:?} is wrong about {node}", output.err);
                 self.convict(Verdict::Misreported, "audit", &detail);
             }
         }
         site.journal.count("records compared");
+        Ok(())
+    }
+
+    /// A change that was made while the audit log was sick is recorded after the repair.
+    pub(super) async fn check_late_entry(&self, mark: &str, since_ms: u64) -> Checked {
+        let (since, began) = (format!("since_ms={since_ms}"), Instant::now());
+        while !self.site.get("audit", &[&since]).await?.to_string().contains(mark) {
+            if began.elapsed() >= judge::DETECTION_MAX {
+                self.convict(Verdict::Unaudited, "tag_node", &format!("the log lacks {mark}"));
+                break;
+            }
+            sleep(POLL).await;
+        }
         Ok(())
     }
 }

@@ -110,6 +110,24 @@ impl SickPart {
             && self.touches(b)
     }
 
+    /// Whether the sick link carries no replication from an engine on `from` to a replica on `to`.
+    pub(super) fn blocks(self, from: usize, to: usize) -> bool {
+        let is_directed = matches!(self.kind, Sickness::OneWayLink | Sickness::NewConnections);
+        self.is_between(from, to) && !self.is_halfway() && (!is_directed || from == self.engine)
+    }
+
+    /// Whether the fault is a link between two storage nodes that fails its probes.
+    pub(super) fn splits_storage(self) -> bool {
+        !self.is_of_guest() && self.blocks(self.engine, self.node)
+    }
+
+    /// Whether the network keeps an engine on that node from a majority of some stripe.
+    pub(super) fn cuts_off(self, volume: &Placement, engine: usize) -> bool {
+        let is_lost = |it: &&usize| self.blocks(engine, **it) || !self.reaches(engine, **it);
+        self.kind.is_of_network()
+            && volume.voters.iter().any(|all| 2 * all.iter().filter(is_lost).count() >= all.len())
+    }
+
     pub(super) fn runs(self, node: usize) -> bool {
         !(self.kind.is_of_process() && self.is_sick(node))
     }

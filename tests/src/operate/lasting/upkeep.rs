@@ -22,7 +22,7 @@ use tokio::time::sleep;
 /// The time for work on a few blocks, which allows for one attempt at a sick part.
 pub(super) const WORK_MAX: Duration = Duration::from_secs(90);
 pub(super) const POLL: Duration = Duration::from_secs(2);
-const CHORES: usize = 6;
+const CHORES: usize = 7;
 /// For this long, each volume gets the requests of a lasting fault.
 const REQUESTS_FOR: Duration = Duration::from_secs(40);
 /// A client waits at most this long for a failover.
@@ -40,7 +40,10 @@ enum Chore {
     RestartGuest,
     RestartSickNode,
     StallStart,
+    MakeVolumes,
+    TemptLink,
     MoveEngines,
+    InterruptMoves,
     MoveToIdleGuest,
     FailOver,
     ReplaceLeader,
@@ -68,7 +71,10 @@ fn chores(part: SickPart, has_metadata: bool) -> Vec<(usize, Chore)> {
         (2, Chore::RestartGuest),
         (3 * usize::from(is_storage && can_restart), Chore::RestartSickNode),
         (3 * usize::from(is_storage && kind == Sickness::IsolatedNode), Chore::StallStart),
+        (if kind.is_of_process() { 6 } else { 2 }, Chore::MakeVolumes),
+        (12 * usize::from(part.splits_storage()), Chore::TemptLink),
         (6, Chore::MoveEngines),
+        (6 * usize::from((0..part.nodes).all(|it| part.has_metadata(it))), Chore::InterruptMoves),
         (3 * usize::from(is_storage && !kind.is_of_network()), Chore::MoveToIdleGuest),
         (3, Chore::FailOver),
         (2, Chore::ReplaceLeader),
@@ -111,6 +117,7 @@ impl Trial<'_> {
             self.site.record(&format!("# upkeep: {chore:?}"));
             let name = &subjects[random.index(subjects.len())].volume.name;
             let faults = self.site.journal.totals().faults;
+            let before = self.observe("list_volumes", &[]).await?;
             match chore {
                 Chore::Scrub => self.scrub(name).await?,
                 Chore::AddReplicas => {
@@ -132,6 +139,13 @@ impl Trial<'_> {
                         self.move_engine(subject).await?;
                     }
                 }
+                Chore::InterruptMoves => {
+                    for subject in subjects {
+                        self.interrupt_move(subject).await?;
+                    }
+                }
+                Chore::MakeVolumes => self.make_volumes(&subjects[0].volume.name).await?,
+                Chore::TemptLink => self.tempt_link().await?,
                 Chore::MoveToIdleGuest => self.move_to_idle_guest(&subjects[0]).await?,
                 Chore::FailOver => self.fail_over(subjects).await?,
                 Chore::ReplaceLeader => self.replace_leader(name).await?,
@@ -140,6 +154,8 @@ impl Trial<'_> {
             if self.site.journal.totals().faults > faults {
                 // The chore had a second fault, whose replicas must catch up first.
                 sleep(SERVICE_MAX / 2).await;
+            } else {
+                self.check_engines(&before).await?;
             }
         }
         if random.one_in(2) {

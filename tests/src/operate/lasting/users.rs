@@ -42,6 +42,8 @@ pub(super) enum Load {
 pub(super) struct User<'a> {
     subject: &'a Subject,
     at: Use,
+    /// The name that the client asks for.
+    export: String,
     connection: RefCell<Option<Connection>>,
     /// When the outstanding request was sent.
     sent: Cell<Option<Instant>>,
@@ -77,11 +79,17 @@ impl Trial<'_> {
             nodes.sort_unstable();
             nodes.dedup();
             for node in nodes.iter().copied().filter(|it| self.part.runs(*it)) {
-                let connection = eventually(async || self.connect(node, name).await).await?;
+                // Kubernetes, for which restricted nodes exist, names the attachment.
+                let export = match node > self.part.nodes {
+                    true => format!("{name}@{}", shown["attached"]["users"][node_name(node)]),
+                    false => name.clone(),
+                };
+                let connection = eventually(async || self.connect(node, &export).await).await?;
                 let (volume, writes) = (Placement::of(shown), load == Load::Writes);
                 all.push(User {
                     subject,
                     at: Use { node, volume, writes, is_alone: nodes.len() == 1 },
+                    export,
                     connection: Some(connection).into(),
                     sent: None.into(),
                     is_refused: false.into(),
@@ -147,7 +155,7 @@ impl Trial<'_> {
 
     /// Repeats one request until it is answered. A write repeats what the first block already holds.
     async fn exchange(&self, user: &User<'_>) -> Checked {
-        let (name, write) = (&user.subject.volume.name, user.subject.base[0]);
+        let (name, write) = (&user.export, user.subject.base[0]);
         loop {
             let attempt = async {
                 let connection = match user.connection.take() {

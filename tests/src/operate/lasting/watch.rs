@@ -23,6 +23,10 @@ type Streaks = BTreeMap<Verdict, Instant>;
 impl Trial<'_> {
     /// `before` is the status before the fault, and no request changes the volumes `untouched`.
     pub(super) async fn watch(&self, node: usize, before: &Value, untouched: &[&str]) {
+        tokio::join!(self.judge_reports(node, before, untouched), self.compare_views(node));
+    }
+
+    async fn judge_reports(&self, node: usize, before: &Value, untouched: &[&str]) {
         let (part, [mut of_status, mut of_explain]) = (self.part, <[Streaks; 2]>::default());
         let mut of_volumes = BTreeMap::<String, Streaks>::new();
         let is_restricted = self.site.injector.cluster.is_restricted(node);
