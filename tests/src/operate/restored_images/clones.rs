@@ -58,6 +58,8 @@ impl Rollback<'_> {
                 continue;
             }
             let volume = &clone.volume;
+            // Only an attachment lets one of two replicas continue without the other.
+            volume.check().await?;
             for count in [1, self.plan.nodes] {
                 set_replicas(volume, count).await?;
             }
