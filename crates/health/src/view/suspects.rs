@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 
 pub(super) async fn find(cluster: &Cluster) -> BTreeSet<VolumeId> {
     let scope = Scope::disks(cluster.node_ids());
-    let states = cluster.states(&scope, &[Topic::Exceptions, Topic::Spaces, Topic::Faults]).await;
+    let topics = [Topic::Exceptions, Topic::Spaces, Topic::Faults, Topic::PathFaults];
+    let states = cluster.states(&scope, &topics).await;
     let can_attach =
         super::stale_reason(&cluster.meta.status()).is_none() && !cluster.is_store_hung();
     select(&cluster.catalogue(), states, can_attach)
@@ -19,13 +20,15 @@ pub(super) async fn find(cluster: &Cluster) -> BTreeSet<VolumeId> {
 fn select(catalogue: &Catalogue, states: NodeStates, can_attach: bool) -> BTreeSet<VolumeId> {
     let (mut answered, mut good_disks) = (BTreeSet::new(), BTreeSet::new());
     let (mut replicas, mut suspects) = (BTreeSet::new(), BTreeSet::new());
+    let paths = states.broken_paths();
     for (node, state) in states.known {
         let Some(found) = state.exceptions else { continue };
         replicas.extend(found.absent.into_iter().chain(found.suspect));
         replicas.extend(found.lagging.into_iter().map(|(replica, _)| replica));
         suspects.extend(found.not_serving.into_iter().map(StripeId::volume));
         // A node cannot list its deviations from changes that it has missed.
-        if state.faults.iter().any(|it| it.stops_catalogue()) {
+        // A broken path may pass this short answer, and lose the report that the status needs.
+        if state.faults.iter().any(|it| it.stops_catalogue()) || paths.lost_peers(node) > 0 {
             continue;
         }
         answered.insert(node);
