@@ -114,7 +114,9 @@ impl HealthContext {
         let history = &self.diagnostics.history;
         let query = DiagnosticsQuery::History { known_ms: history.borrow().at_ms };
         match ask(&self.cluster, leader, query, REPORT_MAX).await {
-            Ok(DiagnosticsResponse::History(Some(newer))) => _ = history.send_replace(newer.into()),
+            Ok(DiagnosticsResponse::History(Some(newer))) => {
+                history.send_replace(history::inherited(newer, leader).into());
+            }
             Err(QueryError::Unsupported(_)) => return false,
             _ => {}
         }

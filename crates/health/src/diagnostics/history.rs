@@ -3,7 +3,7 @@
 use super::diagnosis::{Conditions, Evidence};
 use holdfast_api::types::Cause;
 use holdfast_cluster::peer::{HealthHistory, Onset, Subject, Task, TaskKind, Topic};
-use holdfast_types::DriveId;
+use holdfast_types::{DriveId, NodeId};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The survey records an event when a condition with one of these causes starts or ends.
@@ -84,6 +84,15 @@ pub(crate) fn advance(
     }
     Arc::make_mut(&mut evidence.history).onsets = onsets;
     (conditions, events)
+}
+
+/// The copy of `leader`'s history from which a successor continues. The leader's events about its own fault
+/// may be out of reach by then, so the successor records them again.
+pub(crate) fn inherited(mut history: HealthHistory, leader: NodeId) -> HealthHistory {
+    for onset in history.onsets.values_mut() {
+        onset.announced.take_if(|(subject, _)| *subject == Subject::Node(leader));
+    }
+    history
 }
 
 fn lacks_vitals(evidence: &Evidence, drive: &DriveId) -> bool {
