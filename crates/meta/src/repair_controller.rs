@@ -61,6 +61,8 @@ pub struct ObservedState {
     pub hung_drives: BTreeSet<DriveId>,
     /// The drives of nodes with broken paths or a fault. They get no new replica either.
     pub avoided_drives: BTreeSet<DriveId>,
+    /// The broken paths. An engine at the start of one gets no new replica at its end.
+    pub broken_paths: BTreeSet<(NodeId, NodeId)>,
     /// How long each missing replica has been missing. It is unreachable, absent or too slow, or its
     /// rebuild has stalled.
     pub missing_ms: BTreeMap<ReplicaId, u64>,

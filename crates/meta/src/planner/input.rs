@@ -61,6 +61,8 @@ pub struct Node {
     pub admission: Admission,
     /// The rebuilds that it is running.
     pub rebuilds: usize,
+    /// The nodes to which its engines cannot copy a replica, because the path is broken.
+    pub unreached: BTreeSet<NodeIndex>,
 }
 
 /// The replicas that a node accepts.

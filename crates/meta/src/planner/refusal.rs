@@ -23,7 +23,7 @@ pub enum Refusal {
     Draining,
     /// The node is cordoned.
     Cordoned,
-    /// The drive has failed or hangs, or its node cannot use it.
+    /// The drive has failed or hangs, its node cannot use it, or the engine does not reach its node.
     Unavailable,
     /// The part is nearly full.
     Full,
@@ -117,7 +117,8 @@ impl Planner {
         let is_draining = admission == Admission::Closed || closure == Some(Refusal::Draining);
         require(!is_draining, Refusal::Draining)?;
         require(admission.accepts(old.is_some()), Refusal::Cordoned)?;
-        require(!drive.is_stalled, Refusal::Unavailable)?;
+        let is_cut_off = |engine: usize| self.cluster.nodes[engine].unreached.contains(&drive.node);
+        require(!drive.is_stalled && !volume.engine.is_some_and(is_cut_off), Refusal::Unavailable)?;
         closure.map_or(Ok(()), Err)?;
         require(self.part(to).replicas < PART_REPLICAS_MAX, Refusal::ReplicaLimit)?;
         // During a move between its parts, a drive holds both replicas.

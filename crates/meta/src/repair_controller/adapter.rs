@@ -57,7 +57,12 @@ impl<'a> Adapter<'a> {
             let admission = admission(node);
             this.nodes.insert(node.id, cluster.nodes.len());
             let zone = number(&mut zones, node.zone.as_str());
-            cluster.nodes.push(planner::Node { zone, admission, rebuilds: 0 });
+            cluster.nodes.push(planner::Node { zone, admission, ..planner::Node::default() });
+        }
+        for (from, to) in &observed.broken_paths {
+            if let Some((&from, &to)) = this.nodes.get(from).zip(this.nodes.get(to)) {
+                cluster.nodes[from].unreached.insert(to);
+            }
         }
         // The order breaks ties, which should not depend on random disk ids.
         let mut drives = BTreeMap::<_, Vec<PartRef<'_>>>::new();

@@ -132,8 +132,8 @@ pub fn demands(
         return Vec::new();
     }
     // A hang may end at any moment, so it justifies no purge.
-    let (hung_drives, avoided_drives) = Default::default();
-    let observed = &ObservedState { hung_drives, avoided_drives, ..observed.clone() };
+    let (hung_drives, avoided_drives, broken_paths) = Default::default();
+    let observed = &ObservedState { hung_drives, avoided_drives, broken_paths, ..observed.clone() };
     // A replica that only waits for its turn needs no room.
     let rules = RepairPolicy { rebuilds_max: usize::MAX, ..rules };
     let next = |planner: &StripePlanner<'_>, pass: &mut Pass<'_>| {

@@ -50,6 +50,7 @@ pub(super) fn avoid_unfit_nodes(
             .filter(|it| misses_changes(states, **it) || has_choice && is_cut_off(**it));
         observed.unfit_hosts.extend(barred.map(|node| (volume.id, *node)));
     }
+    observed.broken_paths.clone_from(&paths.0);
     let mut sick = paths.culprits();
     sick.extend(&observed.unfit_nodes);
     let drives = catalogue.drives().filter(|drive| sick.contains(&drive.node));

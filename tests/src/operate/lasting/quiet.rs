@@ -132,8 +132,7 @@ impl Trial<'_> {
                 }
                 if let Some(decoy) = &decoy {
                     site.turn.set(self.witness);
-                    site.remove("detach_volume", &[&decoy.volume.name]).await?;
-                    site.remove("delete_volume", &[&decoy.volume.name]).await?;
+                    site.delete_volume(&decoy.volume.name).await?;
                 }
                 let faults = site.journal.totals().faults;
                 let is_whole = Box::pin(self.keep_up(&subjects)).await;

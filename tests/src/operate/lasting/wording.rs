@@ -17,6 +17,10 @@ fn words(part: SickPart) -> Option<(Words, Words)> {
         (_, Variant::HungAudit) => (&["hangs"], &["file system"]),
         (Sickness::HungLink, _) => (&["is cut"], &["routes"]),
         (Sickness::OneWayLink, _) => (&["is cut", "new connections"], &["firewall"]),
+        // An idle guest may have no connection that still works.
+        (Sickness::NewConnections, _) if part.is_of_guest() => {
+            (&["is cut", "new connections"], &["firewall"])
+        }
         (Sickness::NewConnections, _) => (&["new connections"], &["firewall"]),
         (Sickness::LargePackets | Sickness::LostQuorum, _) => (&["large packets"], &["MTU"]),
         (Sickness::IsolatedNode, _) => (&["is cut", "reach it"], &["network"]),

@@ -222,6 +222,24 @@ impl<'a> Report<'a> {
         })
     }
 
+    pub(super) fn is_critical(&self, source: &ConditionSource) -> bool {
+        let mut all = self.entries.iter().map(|it| &it.condition);
+        let found = all.find(|it| it.subject == source.subject && it.cause == source.cause);
+        found.is_some_and(|it| it.severity == Severity::Critical)
+    }
+
+    /// Makes it critical that `drive` is slow or has stalled, if that has been found.
+    pub(super) fn escalate_slow_disk(&mut self, drive: DriveId) {
+        let is_it = |it: &&mut Entry| {
+            it.subject == Subject::Disk(drive) && it.condition.cause == Cause::SlowDisk
+        };
+        if self.blames(Component::Disk(drive), &[Cause::SlowDisk])
+            && let Some(entry) = self.entries.iter_mut().find(is_it)
+        {
+            entry.condition.severity = Severity::Critical;
+        }
+    }
+
     pub(super) fn has_problems(&self) -> bool {
         !self.problems.is_empty()
     }

@@ -11,7 +11,10 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         return;
     }
     let disks = || volume.replicas.iter().map(|replica| Component::Disk(replica.drive));
+    // A list of causes omits the symptoms, so only a critical cause may stand for this condition.
     let source = report.failure_at(volume.nodes().map(Component::Node).chain(disks()));
+    let source = source.filter(|it| report.is_critical(it));
+    volume.replicas.iter().for_each(|replica| report.escalate_slow_disk(replica.drive));
     let is_explained = source.is_some() || disks().any(|it| report.blames(it, &[Cause::SlowDisk]));
     let summary = format!("Volume {name} leaves client requests unanswered.");
     let is_restoring =

@@ -178,3 +178,31 @@ fn an_engine_that_cannot_start_at_its_minimum_gets_one_learner_on_a_further_node
     world.add_node();
     assert_eq!(planned(&world), []);
 }
+
+#[test]
+fn a_new_replica_goes_only_where_its_engine_reaches() {
+    let mut world = RepairFixture::default();
+    (0..3).for_each(|_| world.add_node());
+    world.add_volume(1, 0);
+    world.reconcile();
+    let volume = VolumeId::from_u128(1);
+    let home = world.catalogue.volume(volume).unwrap().stripes[0].set.members[0].node;
+    world.apply(&Command::attach(volume, home)).unwrap();
+    rest(&mut world, &mut ChaCha8Rng::seed_from_u64(1), 0);
+    world.apply(&Command::SetReplicas { volume, replicas: 2, min_replicas: 1 }).unwrap();
+    let others = Vec::from_iter(world.drives.iter().map(|it| it.node).filter(|it| *it != home));
+    let [a, b] = others[..] else { panic!("{others:?}") };
+    for (paths, expected) in [
+        (vec![(home, a)], Some(b)),
+        (vec![(home, b), (b, a)], Some(a)),
+        (vec![(home, a), (home, b)], None),
+    ] {
+        let observed = ObservedState { broken_paths: paths.into_iter().collect(), ..world.look() };
+        let commands = plan(&world.catalogue, &observed, RULES, || ReplicaId::from_u128(99));
+        let added = commands.iter().find_map(|command| match command {
+            Command::AddReplica { member, .. } => Some(member.node),
+            _ => None,
+        });
+        assert_eq!(added, expected);
+    }
+}

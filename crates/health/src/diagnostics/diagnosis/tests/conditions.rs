@@ -3,6 +3,7 @@
 use super::*;
 use crate::diagnostics::history::{Tasks, advance};
 use HealthState::{Degraded, Healthy, InDanger, Rebuilding};
+use holdfast_api::types::DiskFullness;
 use holdfast_cluster::peer::{Subject, Task, TaskKind, Topic, Vitals};
 use std::time::Duration;
 
@@ -191,6 +192,27 @@ fn a_long_wait_is_never_healthy_and_blames_no_node() {
     silence(&mut evidence, 3);
     assert_problems(&evidence, &[(NodeDown, "node3")]);
     assert_eq!(Conditions::of(&evidence).state(DB), InDanger);
+}
+
+#[test]
+fn a_long_wait_has_a_critical_cause_beside_any_warning_about_its_disk() {
+    for is_stalled in [false, true] {
+        let mut evidence = unprobed();
+        if is_stalled {
+            let task = ((Subject::Disk(disk(2)), TaskKind::DiskIo), Task::default());
+            for _ in 0..2 {
+                evidence.now_ms += 20_000;
+                advance(&mut evidence, [task.clone()].into(), Duration::from_secs(20));
+            }
+        } else {
+            evidence.disks.get_mut(&disk(2)).unwrap().fullness = DiskFullness::NearlyFull;
+        }
+        assert_eq!(diagnose(&evidence).findings[0].severity, Severity::Warning);
+        evidence.long_waits.insert(DB.first_stripe(), vec![(node(2), 15_000)]);
+        let first = &diagnose(&evidence).findings[0];
+        let cause = if is_stalled { Cause::SlowDisk } else { NotServing };
+        assert_eq!((first.cause, first.severity), (cause, Severity::Critical));
+    }
 }
 
 #[test]
