@@ -76,6 +76,8 @@ pub struct SimDisk {
     faults: Faults,
     /// When the faults end, or `None` if they are permanent.
     faults_until_ns: Option<u64>,
+    /// When a read has last got an injected error.
+    read_failed_ns: Option<u64>,
     /// The space that other users of the file system occupy.
     taken_bytes: u64,
     armed: Option<ArmedStrayWrite>,
@@ -188,6 +190,7 @@ impl SimDisk {
             options,
             faults: Faults::NONE,
             faults_until_ns: None,
+            read_failed_ns: None,
             taken_bytes: 0,
             armed: None,
             diverted: Vec::new(),

@@ -51,6 +51,9 @@ impl SimDisk {
             Kind::Discard(_) => 0,
         };
         if self.rng.per_million(rate) {
+            if matches!(op.kind, Kind::Read(_)) {
+                self.read_failed_ns = Some(self.now_ns);
+            }
             return self.end_with_fault(op);
         }
         if let Some(missing) = self.check_capacity(&op) {

@@ -44,6 +44,12 @@ impl SimDisk {
         self.faults_until_ns = Some(until_ns);
     }
 
+    /// Returns whether a read has got an injected error at or after `since_ns`.
+    #[must_use]
+    pub fn has_failed_read(&self, since_ns: u64) -> bool {
+        self.read_failed_ns.is_some_and(|at_ns| at_ns >= since_ns)
+    }
+
     /// Sets the space that other users of the file system occupy.
     pub fn set_taken(&mut self, bytes: u64) {
         self.taken_bytes = bytes;

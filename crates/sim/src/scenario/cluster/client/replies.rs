@@ -104,7 +104,19 @@ impl World {
                 !pending.sent_in_quiescence || !self.space_returned_ns.is_some_and(is_noticed);
             return may_be && nodes().any(|machine| machine.lacked_space());
         }
-        error == Errno::Io as u32 && hurt
+        error == Errno::Io as u32 && (hurt || self.has_every_voter_failed(volume, pending.since_ns))
+    }
+
+    /// Returns whether the disk of each voter has failed a read since `since_ns`. One broken disk does
+    /// that to a set that has shrunk to one voter.
+    fn has_every_voter_failed(&self, volume: usize, since_ns: u64) -> bool {
+        let has_failed = |voter: &holdfast_meta::ReplicaMember| {
+            self.site_of(voter.node, voter.disk).is_some_and(|(node, at)| {
+                self.machines[node].drives[at].disk.has_failed_read(since_ns)
+            })
+        };
+        let stripe = self.metadata.catalogue().stripe(self.volumes[volume].id);
+        stripe.is_some_and(|it| it.set.members.iter().all(has_failed))
     }
 
     /// Returns whether every client has read, and every writer has written, since the faults ended.
