@@ -187,8 +187,12 @@ async fn delete(
     if let Some(id) = gone {
         nothing_to_do(&format!("there is no volume {name} with the id {id}"));
     } else if is_deleted && let Some(keep_s @ 1..) = keep_s {
-        let trash = client.trash().await.unwrap_or_default();
-        let own = trash.iter().rfind(|it| it.name == name || it.id == name);
+        let trash = client.trash().await;
+        let own = trash.iter().flatten().rfind(|it| it.name == name || it.id == name);
+        // A volume that was deleted before does not go to the trash.
+        if trash.is_ok() && own.is_none() {
+            return Ok(());
+        }
         remark(&format!(
             "volume {name} stays in the trash for {}, unless its space is needed; \
              `{undelete}` brings it back",

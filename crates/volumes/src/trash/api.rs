@@ -13,7 +13,6 @@ use holdfast_api::types::{
 use holdfast_cluster::{
     Cluster, Scope,
     api::{errors, preconditions},
-    peer::QueryError,
 };
 use holdfast_meta::{Catalogue, Command, ProposeError, StripeRef, TrashChange, Volume, VolumeName};
 use holdfast_types::{ReplicaId, advice};
@@ -48,8 +47,10 @@ pub async fn delete(
         }
         Deletion::AbandonCheck => {
             preconditions::compare(cluster, &volume, expect)?;
-            let command = plan::abandon_check(&volume, &missing_voters(cluster, &volume).await)?;
+            let command = plan::abandon_check(&volume, &gone_voters(cluster, &volume).await)?;
             cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+            let id = volume.id;
+            cluster.events.record(format!("volume {id}: removed, because its replicas are gone"));
         }
         Deletion::Delete => {
             let command = Command::DeleteVolume { volume: volume.id };
@@ -64,16 +65,12 @@ pub async fn delete(
     Ok(())
 }
 
-/// The voters whose nodes were removed, or report their disks without them. Silence is no evidence.
-async fn missing_voters(cluster: &Cluster, volume: &Volume) -> Vec<ReplicaId> {
+async fn gone_voters(cluster: &Cluster, volume: &Volume) -> Vec<ReplicaId> {
     let mut asked = Vec::new();
     for voter in volume.stripes.iter().flat_map(|it| &it.set.members) {
         asked.push(async move {
-            let is_missing = match cluster.volume_report(voter.node, volume.id).await {
-                Ok(report) => report.replicas.iter().all(|it| it.replica != voter.replica),
-                Err(error) => matches!(error, QueryError::NoNode(_)),
-            };
-            is_missing.then_some(voter.replica)
+            let report = cluster.volume_report(voter.node, volume.id).await.ok();
+            plan::is_gone(&cluster.catalogue(), voter, report.as_ref()).then_some(voter.replica)
         });
     }
     join_all(asked).await.into_iter().flatten().collect()

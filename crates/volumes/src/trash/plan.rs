@@ -3,11 +3,11 @@
 use holdfast_api::types::{
     ApiResult, ErrorBody, ErrorCode, PurgeVolume, Reason, TRASH_S_DEFAULT, TrashVolume,
 };
-use holdfast_cluster::api::errors;
+use holdfast_cluster::{api::errors, peer::NodeReport};
 use holdfast_local::clock::format_time;
 use holdfast_meta::{
-    Catalogue, Command, Doubt, FeatureLevel, LifecyclePhase, SnapshotChange, Stripe, TrashTerm,
-    Volume, VolumeName,
+    Catalogue, Command, FeatureLevel, LifecyclePhase, ReplicaMember, SnapshotChange, Stripe,
+    TrashTerm, Volume, VolumeName,
 };
 use holdfast_types::{ReplicaId, advice};
 
@@ -33,7 +33,8 @@ pub(super) fn deletion(
     trash: Option<TrashVolume>,
 ) -> ApiResult<Deletion> {
     let is_kept = volume.keeps_only_snapshots() && !catalogue.is_forgettable(volume);
-    if is_kept && catalogue.awaits_only_snapshot_check(volume) {
+    let is_for_good = trash.as_ref().is_none_or(|it| it.keep_s == Some(0));
+    if is_kept && is_for_good && catalogue.awaits_only_snapshot_check(volume) {
         return Ok(Deletion::AbandonCheck);
     }
     if volume.name.is_snapshot_view() || is_kept {
@@ -58,16 +59,25 @@ pub(super) fn deletion(
     })
 }
 
-/// Ends the snapshot check of a deleted volume, and thus the volume, if no engine can run it: too many
-/// replicas are `missing`, or they have diverged. A check that can run may find snapshots that the
-/// catalogue has forgotten.
-pub(super) fn abandon_check(volume: &Volume, missing: &[ReplicaId]) -> ApiResult<Command> {
-    let blocks_engine = |stripe: &Stripe| {
-        let voters = &stripe.set.members;
-        2 * voters.iter().filter(|it| missing.contains(&it.replica)).count() >= voters.len()
-            || stripe.has_doubt(Doubt::Diverged)
+/// Whether `voter` is known to be gone, given the answer of its node. Silence and an absent or failed
+/// disk are no evidence.
+pub(super) fn is_gone(
+    catalogue: &Catalogue,
+    voter: &ReplicaMember,
+    report: Option<&NodeReport>,
+) -> bool {
+    let lacks_it = |report: &NodeReport| {
+        report.disks.iter().any(|it| it.disk == voter.disk && it.failure.is_none())
+            && report.replica(voter.replica).is_none()
     };
-    if !volume.stripes.iter().any(blocks_engine) {
+    catalogue.drive(voter.disk.drive()).is_none() || report.is_some_and(lacks_it)
+}
+
+/// Ends the snapshot check of a deleted volume, and thus the volume, if all voters of a stripe are
+/// `gone`. Any voter that is left may hold snapshots that the catalogue has forgotten.
+pub(super) fn abandon_check(volume: &Volume, gone: &[ReplicaId]) -> ApiResult<Command> {
+    let is_gone = |stripe: &Stripe| stripe.set.members.iter().all(|it| gone.contains(&it.replica));
+    if !volume.stripes.iter().any(is_gone) {
         let message =
             format!("volume {} is deleted, but its replicas may still hold snapshots", volume.id);
         let remedy = format!(
@@ -204,16 +214,18 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_volume_stops_waiting_for_its_check_only_if_no_engine_can_run() {
+    fn a_deleted_volume_stops_waiting_for_its_check_only_without_any_replica() {
         let check = Command::Snapshot(SnapshotChange::RequestCheck(VOLUME));
         let (mut catalogue, volume) = after(&[check, Command::DeleteVolume { volume: VOLUME }]);
         assert_eq!(deletion(&catalogue, &volume, "demo", None).ok(), Some(Deletion::AbandonCheck));
         assert!(abandon_check(&volume, &[]).is_err());
 
         let all = Vec::from_iter(volume.stripes[0].set.members.iter().map(|it| it.replica));
-        let mut diverged = volume.clone();
-        diverged.stripes[0].doubts.insert(all[0], Doubt::Diverged);
-        assert!(abandon_check(&diverged, &[]).is_ok());
+        assert!(abandon_check(&volume, &all[1..]).is_err());
+        let longer = Some(TrashVolume { keep_s: Some(60) });
+        assert!(deletion(&catalogue, &volume, "demo", longer).is_err());
+        let (voter, without_disks) = (&volume.stripes[0].set.members[0], NodeReport::default());
+        assert!([None, Some(&without_disks)].iter().all(|it| !is_gone(&catalogue, voter, *it)));
 
         catalogue.apply(&abandon_check(&volume, &all).unwrap()).unwrap();
         assert_eq!(catalogue.volume(VOLUME).unwrap().phase, LifecyclePhase::Deleting);

@@ -4,7 +4,7 @@ use super::plan::Loss;
 use super::tracked::{Choice, STRIPES, Tracked};
 use super::{COMPARED, Rollback};
 use crate::operate::failure::{Checked, Failure, require};
-use crate::operate::site::{items, number, text};
+use crate::operate::site::{NONE, Site, items, number, text};
 use crate::operate::volume::Volume;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -134,4 +134,19 @@ pub(super) async fn report(volume: &Volume) -> Checked<Value> {
 pub(super) async fn recover(volume: &Volume, from: &Value, mixed: &[u64]) -> Checked {
     let request = json!({"accept_data_loss": true, "from": from, "accept_mixed_stripes": mixed});
     volume.must("recover_volume", request).await.map(drop)
+}
+
+/// Follows the advice for a deleted volume whose snapshots no engine can check.
+pub(super) async fn recover_any(site: &Site, id: &str) -> Checked {
+    let recovery = site.call("show_recovery", &[id], NONE).await?;
+    for it in items(&recovery["replicas"]).iter().filter(|_| recovery["needed"] == true) {
+        let mixed = items(&it["mixed_stripes"]);
+        let request =
+            json!({"accept_data_loss": true, "from": it["id"], "accept_mixed_stripes": mixed});
+        if site.call("recover_volume", &[id], request).await.is_ok() {
+            site.journal.count("deleted volumes recovered");
+            break;
+        }
+    }
+    Ok(())
 }

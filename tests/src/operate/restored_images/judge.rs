@@ -198,7 +198,11 @@ impl Rollback<'_> {
             }
             // An unconfirmed volume may have unknown snapshots, and goes with its second deletion.
             for volume in items(&site.call("status", &[], NONE).await?["volumes"]) {
-                site.attempt("delete_volume", &[text(&volume["id"])], NONE).await;
+                let id = text(&volume["id"]);
+                let answer = site.call("delete_volume", &[id], NONE).await;
+                if answer.is_err_and(|it| it.is("conflict")) {
+                    super::choice::recover_any(site, id).await?;
+                }
             }
             let disks = site.call("list_disks", &[], NONE).await?;
             let is_empty = |it: &Value| it["replicas"] == 0 && it["failure"].is_null();
