@@ -240,9 +240,13 @@ async fn check_applicant(
     {
         return Err(AdmissionReply::Later("this node has not read the catalogue yet".to_owned()));
     }
-    // An enrolment outlasts its token, so a stale catalogue must not accept a revoked one.
-    security.refresh_grants().await.map_err(|it| AdmissionReply::Later(it.to_string()))?;
-    let (who, grant) = match security.authenticate_token(Ok(token), from.ip()).await {
+    let authenticated = async {
+        security.authenticate_token(Ok(token.clone()), from.ip()).await?;
+        // An enrolment outlasts its token, so a stale catalogue must not accept a revoked one.
+        security.refresh_grants().await?;
+        security.authenticate_token(Ok(token), from.ip()).await
+    };
+    let (who, grant) = match authenticated.await {
         Ok((name, grant)) => (format!("token {name}"), grant),
         Err(passing @ (TokenRejection::RateLimited | TokenRejection::Unconfirmed(_))) => {
             return Err(AdmissionReply::Later(passing.to_string()));
