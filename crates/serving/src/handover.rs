@@ -100,7 +100,7 @@ async fn check_target(
     volume: VolumeId,
     to: NodeId,
 ) -> Result<(), HandoverError> {
-    if !live_peers(cluster).await?.contains(&to) {
+    if !cluster.live_peers().await?.contains(&to) {
         return Err(HandoverError::TargetDown);
     }
     volume_keys::can_serve(cluster, to, volume).await?;
@@ -113,12 +113,6 @@ async fn check_target(
         return Err(HandoverError::TargetLags);
     }
     Ok(())
-}
-
-/// The other nodes that renew their leases with this one.
-pub(crate) async fn live_peers(cluster: &Cluster) -> Result<Vec<NodeId>, ShardGone> {
-    let peers = cluster.shard.status_of(Vec::new()).await?.peers;
-    Ok(peers.iter().filter(|peer| peer.alive).map(|peer| peer.node).collect())
 }
 
 /// Whether the local catalogue shows the volume as attached to this node.
@@ -207,7 +201,7 @@ async fn observe_exits(
     catalogue: &Catalogue,
     leaving: &[&Volume],
 ) -> Option<Exits> {
-    let peers = live_peers(cluster).await.ok()?;
+    let peers = cluster.live_peers().await.ok()?;
     let (lagging, hosts) =
         tokio::join!(cluster.lagging_among(peers.clone()), cluster.engine_hosts(peers.clone()));
     let unfit = peers.iter().copied().filter(|it| hosts.unfit(*it).is_some()).collect();

@@ -235,7 +235,7 @@ impl Rollback<'_> {
         for at in 0..self.all.len() {
             earlier.push(self.scheduled(at).await?);
         }
-        // A node that starts before another skips epochs, so either history can have the higher ones.
+        // An engine that starts before another node skips epochs, so either history can have the higher ones.
         if !self.plan.is_quiet && self.random.one_in(2) {
             self.take(Step::Reboot, None).await?;
         }
@@ -331,8 +331,11 @@ impl Rollback<'_> {
         sleep(SETTLE).await;
         for at in 0..self.all.len() {
             if self.all[at].now.place == Place::Live && !self.random.one_in(3) {
-                self.take(Step::Attach, Some(at)).await?;
-                self.all[at].is_idle = self.random.one_in(2);
+                // The first epoch of a history must differ from the other's, whatever begins it.
+                let steps = [(4, Step::Attach), (2, Step::Revert), (1, Step::Snapshot)];
+                let first = self.random.weighted(&steps);
+                self.take(first, Some(at)).await?;
+                self.all[at].is_idle = first == Step::Attach && self.random.one_in(2);
             }
         }
         self.take_steps(&Step::menu(self.random), self.random.within(PRESENT_STEPS)).await?;

@@ -5,11 +5,18 @@ use super::{Cluster, PROPOSE_MAX, REPORT_MAX, plan};
 use crate::peer::PeerQuery;
 use futures_util::future::join_all;
 use holdfast_engine::runtime::{ShardGone, ShardStatus};
-use holdfast_meta::{Catalogue, Doubt, Incarnation, ProposeError};
-use holdfast_types::{DiskId, Epoch, Lsn, ReplicaId, StripeId};
+use holdfast_meta::{Catalogue, Doubt, Incarnation, ProposeError, Volume};
+use holdfast_types::{DiskId, Epoch, Lsn, NodeId, ReplicaId, StripeId};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    hash::{BuildHasher as _, RandomState},
+};
 use tokio::sync::OnceCell;
+
+/// The most epochs that are skipped at random. Two histories then choose the same one about once in
+/// this many rollbacks.
+const SKIPPED_MAX: u64 = 1 << 16;
 
 /// The state of the check, which runs at the node's start and for each disk that opens later.
 #[derive(Default)]
@@ -62,6 +69,25 @@ impl Cluster {
             self.rollback.origins_distrusted.get_or_try_init(distrust).await?;
         }
         Ok(())
+    }
+
+    /// The other nodes that renew their leases with this one.
+    pub async fn live_peers(&self) -> Result<Vec<NodeId>, ShardGone> {
+        let peers = self.shard.status_of(Vec::new()).await?.peers;
+        Ok(peers.iter().filter(|peer| peer.alive).map(|peer| peer.node).collect())
+    }
+
+    /// How many epochs `volume` should leave out before its next one. A replica whose node is away may
+    /// have used the next epochs, and a restored metadata group may have forgotten that. Only the
+    /// restored node can suspect it, and the engine may start on any other.
+    pub async fn epochs_to_skip(&self, volume: &Volume) -> u64 {
+        let mut away = Vec::from_iter(volume.copies().map(|it| it.node));
+        away.retain(|node| *node != self.me.id);
+        if !away.is_empty() {
+            let alive = self.live_peers().await.unwrap_or_default();
+            away.retain(|node| !alive.contains(node));
+        }
+        if away.is_empty() { 0 } else { 1 + RandomState::new().hash_one(volume.id) % SKIPPED_MAX }
     }
 
     /// Whether engines must stay away from this node, because they do not know of its rollback yet.

@@ -52,7 +52,7 @@ pub enum ProgressChange {
     SkipEpochs {
         /// The volume.
         volume: VolumeId,
-        /// The proposer, which must be the node that is to run the engine.
+        /// The node that is to run the engine. From feature level 9 on, the volume may also have none yet.
         node: NodeId,
         /// The next epoch exceeds this one.
         last: Epoch,
@@ -278,7 +278,8 @@ impl Catalogue {
             }
             ProgressChange::SkipEpochs { volume, node, last } => {
                 let held = self.active(*volume)?;
-                if self.engine_node(&held) == Some(*node) {
+                let may_have_none = self.feature_level() >= crate::FeatureLevel::V9;
+                if self.engine_node(&held).map_or(may_have_none, |it| it == *node) {
                     self.rebind_snapshots(&held, *last);
                     self.update(*volume, |it| it.epoch = it.epoch.max(*last))?;
                 }

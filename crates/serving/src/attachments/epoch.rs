@@ -4,15 +4,11 @@ use super::{
     AttachFailure, AttachmentTask, RETRY_FIRST,
     plan::{self, Grant},
 };
-use crate::handover::live_peers;
 use holdfast_cluster::Cluster;
 use holdfast_engine::core::StopReason;
 use holdfast_meta::{Catalogue, Command, ProgressChange, Volume};
 use holdfast_types::{Epoch, VolumeId};
-use std::{
-    hash::{BuildHasher as _, RandomState},
-    sync::Arc,
-};
+use std::sync::Arc;
 use tokio::{sync::watch, time::timeout};
 
 /// Returns once [`plan::is_revoked`] holds for the engine of `epoch`.
@@ -49,21 +45,15 @@ impl AttachmentTask {
         }
     }
 
-    async fn skip_epochs(&self, volume: &Volume) -> Result<(), AttachFailure> {
-        let (cluster, catalogue) = (&self.cluster, self.cluster.catalogue());
-        let mut unheard = Vec::from_iter(volume.copies().map(|it| it.node));
-        unheard.retain(|node| cluster.meta.silent_at_start().contains(node));
-        if !unheard.is_empty() {
-            let alive = live_peers(cluster).await?;
-            unheard.retain(|node| !alive.contains(node));
-        }
-        let (has_unheard, random) = (!unheard.is_empty(), RandomState::new().hash_one(volume.id));
-        let last = plan::last_skipped_epoch(&catalogue, volume, self.promised, has_unheard, random);
+    /// Returns the volume's epoch after the skip.
+    async fn skip_epochs(&self, volume: &Volume) -> Result<Epoch, AttachFailure> {
+        let (cluster, wanted) = (&self.cluster, self.cluster.epochs_to_skip(volume).await);
+        let last = plan::last_skipped_epoch(&cluster.catalogue(), volume, self.promised, wanted);
         if let Some(last) = last {
             let skip = ProgressChange::SkipEpochs { volume: volume.id, node: cluster.me.id, last };
             cluster.propose(Command::Progress(skip)).await?;
         }
-        Ok(())
+        Ok(last.unwrap_or(volume.epoch))
     }
 
     /// Acquires a new epoch. Returns `None` if the volume is not currently attached to this node.
@@ -76,8 +66,7 @@ impl AttachmentTask {
         }
         self.cluster.cancel_outdated_revert(id, self.promised).await?;
         let Some(volume) = self.cluster.volume(self.volume) else { return Ok(None) };
-        self.skip_epochs(&volume).await?;
-        let mut expected = volume.epoch;
+        let mut expected = self.skip_epochs(&volume).await?;
         loop {
             let grant = Command::GrantEpoch { volume: id, node: self.cluster.me.id, expected };
             match plan::grant(self.cluster.propose(grant).await)? {

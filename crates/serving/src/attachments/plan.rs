@@ -19,25 +19,21 @@ use std::{
 
 /// The maximum backoff between handover attempts, each of which may stall client I/O.
 const RETRY_HAND_OVER_MAX: Duration = Duration::from_secs(30);
-/// The most epochs that are skipped at random. Two histories then choose the same one about once in
-/// this many rollbacks.
-const SKIPPED_MAX: u64 = 1 << 16;
 
 /// The last epoch to skip, which keeps the next one apart from those that a rolled-back metadata group
 /// has forgotten. Logs with different records could not be told apart if they had the same epochs
-/// (ADR 0102). `has_unheard` says that a replica's node has been silent since this node started.
+/// (ADR 0102). `wanted` is the answer of `Cluster::epochs_to_skip`.
 pub(super) fn last_skipped_epoch(
     catalogue: &Catalogue,
     volume: &Volume,
     promised: Epoch,
-    has_unheard: bool,
-    random: u64,
+    wanted: u64,
 ) -> Option<Epoch> {
     let voids_snapshot = catalogue.awaits_next_engine(volume) && !catalogue.rebinds_snapshots();
     // A revert that has ended long ago is cancelled only because a newer replica fences its engine.
+    // Its request has skipped the epochs instead.
     let needs_fencing = volume.revert.is_some() && !volume.keeps_only_snapshots();
-    let skips = has_unheard && !voids_snapshot && !needs_fencing;
-    let skipped = if skips { random % SKIPPED_MAX } else { 0 };
+    let skipped = if voids_snapshot || needs_fencing { 0 } else { wanted };
     let last = Epoch::new(promised.max(volume.epoch).get() + skipped);
     (last > volume.epoch && catalogue.feature_level() >= FeatureLevel::V8).then_some(last)
 }
@@ -197,8 +193,8 @@ mod tests {
     fn every_engine_skips_epochs_unless_that_would_harm_its_work() {
         for (level, rebinds) in [(FeatureLevel::V8, false), (FeatureLevel::V9, true)] {
             let (mut catalogue, detached) = after(&[Command::RaiseFeatureLevel { level }]);
-            let skips = |catalogue: &Catalogue, volume: &Volume, has_unheard| {
-                last_skipped_epoch(catalogue, volume, Epoch::ZERO, has_unheard, 7).is_some()
+            let skips = |catalogue: &Catalogue, volume: &Volume, is_wanted: bool| {
+                last_skipped_epoch(catalogue, volume, Epoch::ZERO, is_wanted.into()).is_some()
             };
             assert!(skips(&catalogue, &detached, true) && !skips(&catalogue, &detached, false));
             let mut reverting = detached.clone();

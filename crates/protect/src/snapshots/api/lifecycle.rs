@@ -10,7 +10,11 @@ use holdfast_cluster::{
     Cluster,
     api::{errors, preconditions},
 };
-use holdfast_meta::{Catalogue, Command, FeatureLevel, SnapshotChange, SnapshotLabel, VolumeName};
+use holdfast_meta::{
+    Catalogue, Command, FeatureLevel, ProgressChange, SnapshotChange, SnapshotLabel, Volume,
+    VolumeName,
+};
+use holdfast_types::NodeId;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
@@ -60,6 +64,7 @@ pub async fn revert(
     preconditions::rehearse(cluster, &volume, expect, &command)?;
     let checked = check_space(cluster, std::slice::from_ref(&volume)).await;
     checked.map_err(|error| failed(cluster, error))?;
+    let expect = &skip_epochs(cluster, &volume, expect, engine).await?;
     preconditions::propose(cluster, &volume, expect, command).await?;
     let has_ended = |catalogue: &Arc<Catalogue>| {
         catalogue.volume(volume.id).is_none_or(|it| it.revert != Some(snapshot.id))
@@ -73,4 +78,22 @@ pub async fn revert(
     let notice =
         "the volume is reverted, but reads wait until its busy disks have applied their logs";
     Ok((volume.name, (!is_applied).then(|| notice.to_owned())))
+}
+
+/// The engine of a pending revert skips no epochs, so the request does (ADR 0102). Returns the
+/// request's conditions as they hold afterwards.
+async fn skip_epochs(
+    cluster: &Cluster,
+    volume: &Volume,
+    expect: &Expect,
+    node: NodeId,
+) -> Result<Expect, ErrorBody> {
+    let wanted = cluster.epochs_to_skip(volume).await;
+    let Some(last) = plan::epoch_before_revert(&cluster.catalogue(), volume, wanted) else {
+        return Ok(expect.clone());
+    };
+    let skip = Command::Progress(ProgressChange::SkipEpochs { volume: volume.id, node, last });
+    preconditions::propose(cluster, volume, &Expect { if_free: true, ..expect.clone() }, skip)
+        .await?;
+    Ok(Expect { if_epoch: expect.if_epoch.map(|_| last.get()), ..expect.clone() })
 }

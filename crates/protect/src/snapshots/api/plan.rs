@@ -1,11 +1,11 @@
-//! Decides how a revert has ended, and which snapshots can be compared. This module performs no I/O.
+//! Decides how a revert begins and has ended, and which snapshots can be compared. This module performs no I/O.
 
 use super::{conflict, failed, find, invalid};
 use crate::snapshots::create::CreateError;
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_cluster::Cluster;
-use holdfast_meta::{Catalogue, Snapshot, Volume, VolumeName};
-use holdfast_types::SnapshotId;
+use holdfast_meta::{Catalogue, FeatureLevel, Snapshot, Volume, VolumeName};
+use holdfast_types::{Epoch, SnapshotId};
 
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(super) enum RevertFailure {
@@ -34,6 +34,18 @@ impl RevertFailure {
             Self::Overtaken(_) => conflict(message, see_events).because(Reason::Overtaken),
         }
     }
+}
+
+/// The epoch to skip to before a revert, if `wanted` epochs should be skipped. A maintenance engine
+/// skips them by itself, and a pending revert has one.
+pub(super) fn epoch_before_revert(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    wanted: u64,
+) -> Option<Epoch> {
+    let can_skip =
+        catalogue.engine_node(volume).is_none() && catalogue.feature_level() >= FeatureLevel::V9;
+    (can_skip && wanted > 0).then(|| Epoch::new(volume.epoch.get() + wanted))
 }
 
 /// The reverted volume. `catalogue` is the first version without the request, unless the wait timed out.
