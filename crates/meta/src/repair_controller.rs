@@ -52,6 +52,9 @@ const SPARE_BYTES: u64 = 16 << 20;
 /// A learner on a hung drive is replaced after this long without progress.
 pub const HUNG_LEARNER_MS: u64 = 30_000;
 
+/// A maintenance engine that does not serve after this long no longer counts as starting.
+const ENGINE_START_MS: u64 = 15_000;
+
 /// The cluster's runtime state at one moment, which complements the catalogue.
 #[derive(Clone, Debug, Default)]
 pub struct ObservedState {
@@ -68,6 +71,8 @@ pub struct ObservedState {
     pub missing_ms: BTreeMap<ReplicaId, u64>,
     /// How long each clone has awaited its first members.
     pub unstarted_ms: BTreeMap<StripeId, u64>,
+    /// How long each stripe has had a maintenance engine that does not serve.
+    pub unserved_ms: BTreeMap<StripeId, u64>,
     /// The replicas that will not come back in sync, so that only a new replica can take their place.
     pub lost: BTreeSet<ReplicaId>,
     /// The lost replicas that an engine can still copy, because only another part of their drive has
@@ -439,12 +444,13 @@ impl StripePlanner<'_> {
             || self.stripe.volume.attached.is_none() && self.has_readable_majority()
     }
 
-    /// Whether an engine serves the stripe, or a maintenance engine is about to be requested. One that
-    /// was requested and does not serve may wait for an operator, as after its replicas have diverged.
+    /// Whether an engine serves the stripe, or a maintenance engine is about to. One that takes too
+    /// long to start may wait for an operator, as after its replicas have diverged.
     fn can_copy(&self) -> bool {
         let volume = self.stripe.volume;
+        let unserved_ms = self.observed.unserved_ms.get(&self.stripe.id);
         let gets_engine = volume.attached.is_none()
-            && volume.maintenance_node.is_none()
+            && unserved_ms.is_none_or(|&ms| ms < ENGINE_START_MS)
             && !volume.is_unconfirmed()
             && self.has_readable_majority();
         volume.phase == LifecyclePhase::Active

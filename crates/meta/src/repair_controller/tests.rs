@@ -521,6 +521,9 @@ fn a_volume_whose_maintenance_engine_does_not_serve_keeps_no_node_busy() {
     let node = Some(volume.stripes[0].set.members[0].node);
     let attach = Command::MaintenanceAttach { volume: volume.id, epoch: volume.epoch, node };
     world.apply(&attach).unwrap();
+    observed.unserved_ms.insert(volume.id.first_stripe(), ENGINE_START_MS - 1);
+    assert!(can_copy(&world.catalogue, &observed), "a starting engine keeps its slot");
+    observed.unserved_ms.insert(volume.id.first_stripe(), ENGINE_START_MS);
     assert!(!can_copy(&world.catalogue, &observed));
     observed.served.insert(volume.id.first_stripe(), BTreeSet::new());
     assert!(can_copy(&world.catalogue, &observed));

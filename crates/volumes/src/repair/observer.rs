@@ -30,6 +30,7 @@ pub(super) struct Observer {
     troubled: BTreeMap<ReplicaId, Trouble>,
     silent: BTreeMap<NodeId, Instant>,
     unstarted: BTreeMap<StripeId, Instant>,
+    unserved: BTreeMap<StripeId, Instant>,
     /// The volumes that wait for their engine, each with the time since which its node is to blame.
     pub(super) awaited: BTreeMap<VolumeId, Option<Instant>>,
     /// The replicas that the last observation was the first to find slow.
@@ -84,11 +85,8 @@ impl Observer {
             let since = *self.silent.entry(node.id).or_insert(now);
             observed.silent_ms.insert(node.id, elapsed_ms(since));
         }
-        for stripe in stripes.iter().filter(|stripe| stripe.awaits_first_members()) {
-            let since = *self.unstarted.entry(stripe.id).or_insert(now);
-            observed.unstarted_ms.insert(stripe.id, elapsed_ms(since));
-        }
-        self.unstarted.retain(|stripe, _| observed.unstarted_ms.contains_key(stripe));
+        let unstarted = stripes.iter().filter(|stripe| stripe.awaits_first_members());
+        observed.unstarted_ms = durations_ms(&mut self.unstarted, unstarted, now);
 
         let awaited = std::mem::take(&mut self.awaited);
         for volume in volumes_of(stripes) {
@@ -144,9 +142,23 @@ impl Observer {
             let in_sync = in_sync.map(|it| it.replica).collect();
             observed.served.insert(engine.stripe, in_sync);
         }
+        let unserved = stripes.iter().filter(|stripe| {
+            stripe.volume.maintenance_node.is_some() && !observed.served.contains_key(&stripe.id)
+        });
+        observed.unserved_ms = durations_ms(&mut self.unserved, unserved, now);
         avoid_unfit_nodes((states, &paths), catalogue, stripes, &mut observed);
         observed
     }
+}
+
+/// Keeps a timer running for each of `stripes` and for no other, and returns how long each has run.
+fn durations_ms<'a>(
+    timers: &mut BTreeMap<StripeId, Instant>,
+    stripes: impl Iterator<Item = &'a StripeRef<'a>>,
+    now: Instant,
+) -> BTreeMap<StripeId, u64> {
+    *timers = stripes.map(|it| (it.id, timers.get(&it.id).copied().unwrap_or(now))).collect();
+    timers.iter().map(|(&stripe, &since)| (stripe, (now - since).as_millis() as u64)).collect()
 }
 
 /// Decides what moves a replica on after it has had `finding`, or made no progress, for `for_ms`.

@@ -518,7 +518,9 @@ fn a_revert_does_not_wait_for_an_engine_on_a_node_that_misses_changes() {
     let moved = Command::MaintenanceAttach { volume, epoch: world.volume().epoch, node: Some(to) };
     assert_eq!(plan_after(&world, &answers, 0), std::slice::from_ref(&moved));
     world.apply(moved);
-    assert!(facts(&world, &answers).observed.served.is_empty(), "the old engine does not count");
+    let observed = facts(&world, &answers).observed;
+    assert!(observed.served.is_empty(), "the old engine does not count");
+    assert!(observed.unserved_ms.contains_key(&volume.first_stripe()));
     assert_eq!(plan_after(&world, &answers, 3600), []);
 }
 
