@@ -74,7 +74,7 @@ impl Rollback<'_> {
     async fn find_clone(&self, Cloned { volume, era, is_witnessed }: &Cloned) -> Checked<bool> {
         let is_lost = match era {
             Era::Past => false,
-            Era::Future => !is_witnessed && matches!(self.loss, Loss::Data | Loss::Both),
+            Era::Future => !is_witnessed,
             Era::Present => self.loss != Loss::Both,
         };
         if is_lost {
