@@ -200,7 +200,7 @@ impl Rollback<'_> {
             for volume in items(&site.call("status", &[], NONE).await?["volumes"]) {
                 let id = text(&volume["id"]);
                 let answer = site.call("delete_volume", &[id], NONE).await;
-                if answer.is_err_and(|it| it.is("conflict")) {
+                if answer.is_err_and(|it| it.is("deleting")) {
                     super::choice::recover_any(site, id).await?;
                 }
             }
