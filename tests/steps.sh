@@ -27,6 +27,8 @@ skipped() { echo "== SKIPPED: $1, because $2" >>"$work/skipped"; }
 
 # beside NICENESS COMMAND...: runs steps in the background, until wait_beside prints their output.
 beside() {
+    # wait_beside may open the file before the job has started.
+    : >"$work/beside.${#running[@]}"
     set -m
     (renice -n "$1" -p $BASHPID >/dev/null && "${@:2}") </dev/null &>"$work/beside.${#running[@]}" &
     running+=($!)
