@@ -52,6 +52,8 @@ pub struct ScrubSchedule {
     /// The interrupted scrubs, each with its start time.
     unfinished: Arc<Mutex<BTreeMap<StripeId, (Scrub, Instant)>>>,
     woken: Arc<Notify>,
+    /// Signals that the file lacks a change of `records`.
+    unsaved: Arc<Notify>,
 }
 
 impl ScrubSchedule {
@@ -60,8 +62,8 @@ impl ScrubSchedule {
         let bytes = if_found(std::fs::read(&file))?.unwrap_or_default();
         let held = parse(&String::from_utf8_lossy(&bytes));
         let (file, records) = (Arc::new(file), Arc::new(Mutex::new(held)));
-        let (requested, unfinished, woken) = Default::default();
-        Ok(Self { file, records, requested, unfinished, woken })
+        let (requested, unfinished, woken, unsaved) = Default::default();
+        Ok(Self { file, records, requested, unfinished, woken, unsaved })
     }
 
     /// Returns a volume's last scrub result and its current progress.
@@ -147,6 +149,21 @@ impl ScrubSchedule {
     }
 }
 
+/// Saves the results. No scrub waits for this, because the data directory may hang.
+impl Controller for ScrubSchedule {
+    fn schedule(&self) -> Schedule {
+        Schedule::on_signal(&self.unsaved)
+    }
+
+    async fn pass(&mut self) -> Next {
+        let scrubs = self.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || scrubs.save()).await {
+            tracing::warn!(%error, "cannot record which volumes were scrubbed");
+        }
+        Next::Idle
+    }
+}
+
 fn parse(text: &str) -> BTreeMap<StripeId, ScrubRecord> {
     let mut lines = text.lines();
     if lines.next() != Some(FIRST_LINE) {
@@ -197,17 +214,9 @@ impl Controller for Scrubber {
                 self.running = Some(run);
                 return Next::After(pause);
             }
-            ended => self.end(run, ended.map(drop)).await,
+            ended => self.end(run, ended.map(drop)),
         }
         Next::NOW
-    }
-}
-
-async fn save(scrubs: &ScrubSchedule) {
-    let scrubs = scrubs.clone();
-    let saved = tokio::task::spawn_blocking(move || scrubs.save()).await;
-    if let Ok(Err(error)) = saved {
-        tracing::warn!(%error, "cannot record which volumes were scrubbed");
     }
 }
 
@@ -231,7 +240,7 @@ impl Scrubber {
         let exists = |stripe| (stripe, catalogue.stripe(stripe).is_some());
         if scrubs.sync_volumes(catalogue.changed_stripes(&earlier).map(exists)) {
             // Without this save, every restart would postpone a new volume's first scrub.
-            save(scrubs).await;
+            scrubs.unsaved.notify_one();
         }
         let due = scrubs.take_next(&served, config.every_ms / 1000, Instant::now());
         due.filter(|id| catalogue.stripe(*id).is_some())
@@ -253,7 +262,7 @@ impl Scrubber {
         Some(Run { id, scrub, began: Instant::now(), is_new: true })
     }
 
-    async fn end(&self, Run { id, scrub, began, is_new }: Run, ended: Result<(), Interruption>) {
+    fn end(&self, Run { id, scrub, began, is_new }: Run, ended: Result<(), Interruption>) {
         let Self { cluster, scrubs, config, seen, .. } = self;
         let stripe = seen.stripe(id).unwrap_or_else(|| unreachable!("it was chosen from `seen`"));
         let (name, every) = (&stripe.volume.name, Duration::from_millis(config.every_ms));
@@ -284,7 +293,7 @@ impl Scrubber {
         let done =
             ScrubRecord { at_s: now_s(), blocks, repaired: mended, different, percent: None };
         scrubs.set(id, |known| *known = done);
-        save(scrubs).await;
+        scrubs.unsaved.notify_one();
     }
 }
 

@@ -220,10 +220,12 @@ impl DiskMonitor {
                     if self.disks.has_all_parts(drive) { "is" } else { "its intact parts are" };
                 self.record(&path, &format!("{what} back in service"));
                 let opened = self.known_disks.clone();
-                if let Ok(Err(error)) = spawn_blocking(move || opened.record([(path, drive)])).await
-                {
-                    tracing::warn!(disk = %drive, %error, "cannot record the disk's path");
-                }
+                // The disk's checks do not wait for this, because the data directory may hang.
+                spawn_blocking(move || {
+                    if let Err(error) = opened.record([(path, drive)]) {
+                        tracing::warn!(disk = %drive, %error, "cannot record the disk's path");
+                    }
+                });
                 None
             }
             Err(error) => {

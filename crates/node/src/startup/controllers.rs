@@ -34,6 +34,7 @@ pub(super) fn spawn(
     tasks.run(AttachmentSupervisor::new(node.serving.clone()));
     tasks.spawn_fallible(Box::pin(Reconciler::new(cluster(), disks, placement, registered).run()));
     tasks.run(Scrubber::new(cluster(), node.scrubs.clone(), config.timing.scrub));
+    tasks.run(node.scrubs.clone());
     let disk_monitor = DiskMonitor {
         cluster: cluster(),
         disks: node.disks.clone(),
