@@ -34,6 +34,9 @@ impl ClusterView {
         if cluster.find_detours(may_need_detour(&states)).await {
             states = ask().await;
         }
+        let voters = cluster.meta.status().voters;
+        let further = Scope::disks(deciding_voters(&voters, &requests, &states));
+        states.errors.extend(cluster.states(&further, &[Topic::Report]).await.errors);
         context.serving.portals.record(cluster.me.id, &states);
         let spaces = states.spaces();
         let full_parts =
@@ -99,6 +102,22 @@ fn may_need_detour(states: &NodeStates) -> Vec<NodeId> {
     states.errors.iter().filter(|(_, error)| is_cut(error)).map(|(node, _)| *node).collect()
 }
 
+/// The voters that were not asked, if their answers decide whether this node is in a minority.
+fn deciding_voters(
+    voters: &[NodeId],
+    requests: &BTreeMap<NodeId, StateRequest>,
+    states: &NodeStates,
+) -> Vec<NodeId> {
+    let is_asked =
+        |it: &NodeId| requests.get(it).is_some_and(|it| it.topics.contains(&Topic::Report));
+    let unasked = Vec::from_iter(voters.iter().copied().filter(|it| !is_asked(it)));
+    let silent = voters.iter().filter(|it| states.errors.contains_key(it)).count();
+    let is_majority = |count: usize| 2 * count > voters.len();
+    let is_open = !is_majority(silent) && is_majority(silent + unasked.len());
+    // A view whose nodes all answer needs no further query.
+    if is_open && !states.errors.is_empty() { unasked } else { Vec::new() }
+}
+
 /// The topics that responding nodes have left out, of those on which a verdict of health rests.
 fn late_topics(
     level: FeatureLevel,
@@ -126,6 +145,21 @@ fn late_topics(
 mod tests {
     use super::*;
     use holdfast_cluster::peer::{NodeState, Vitals};
+
+    #[test]
+    fn further_voters_are_asked_only_if_they_could_complete_a_silent_majority() {
+        let nodes = |all: &[u128]| Vec::from_iter(all.iter().copied().map(NodeId::from_u128));
+        let further = |asked: &[u128], silent: &[u128]| {
+            let requests = Scope::disks(nodes(asked)).requests(&[Topic::Report]);
+            let errors = nodes(silent).into_iter().map(|it| (it, QueryError::Unexpected)).collect();
+            let states = NodeStates { errors, ..NodeStates::default() };
+            deciding_voters(&nodes(&[1, 2, 3, 4, 5]), &requests, &states)
+        };
+        assert_eq!(further(&[1, 2, 3], &[3]), nodes(&[4, 5]));
+        assert_eq!(further(&[1], &[]), []);
+        assert_eq!(further(&[1, 2, 3], &[1, 2, 3]), []);
+        assert_eq!(further(&[1, 2, 3, 4], &[4]), []);
+    }
 
     #[test]
     fn a_topic_is_late_only_if_a_responding_node_was_asked_for_it_and_knows_it() {

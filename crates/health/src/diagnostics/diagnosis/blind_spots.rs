@@ -76,7 +76,6 @@ pub(super) fn late_answer(evidence: &Evidence, volume: &StripeEvidence) -> Optio
 pub(super) fn caveat(evidence: &Evidence) -> &'static str {
     let voters = || evidence.nodes.values().filter(|node| node.is_voter);
     let is_in_minority = voters().filter(|node| node.down.is_some()).count() * 2 > voters().count();
-    // A view of one volume asks only that volume's nodes, so it may count too few silent voters.
     match is_in_minority || evidence.stale.is_some() {
         true => {
             " This node has no working metadata group, so it cannot know whether the others still \
