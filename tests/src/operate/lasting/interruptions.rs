@@ -196,7 +196,11 @@ impl Caller<'_> {
     async fn send_judged(&self, request: &Request, is_repeated: bool) -> Option<ApiError> {
         let (trial, sent) = (self.trial, Instant::now());
         let error = self.send(request).await.err();
-        let (asked, took) = (node_name(request.involved.asked), sent.elapsed());
+        // No deadline runs for a frozen process.
+        let is_frozen = trial.part.kind == Sickness::FrozenFollower
+            && trial.part.is_sick(request.involved.asked);
+        let thawed = trial.repaired.get().filter(|_| is_frozen).unwrap_or(sent);
+        let (asked, took) = (node_name(request.involved.asked), sent.max(thawed).elapsed());
         let error = error.filter(|it| !(is_repeated && judge::shows_effect(request, it)));
         let what = error.as_ref().map_or(request.args.join(" "), ToString::to_string);
         let detail = format!("{asked} took {took:.1?} for {what}, given {}", request.body);

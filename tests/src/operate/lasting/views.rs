@@ -24,8 +24,10 @@ fn gist(health: &Value) -> (&str, bool) {
     (state, state == "unknown" || text(&health["reason"]).contains("cannot know"))
 }
 
+/// A volume that is still being deleted may have the same name.
 fn named<'a>(all: &'a Value, volume: &Value) -> Option<&'a Value> {
-    items(all).iter().find(|it| it["name"] == volume["name"])
+    let is_other = |it: &Value| it["id"].is_string() && it["id"] != volume["id"];
+    items(all).iter().find(|it| it["name"] == volume["name"] && !is_other(it))
 }
 
 impl Trial<'_> {

@@ -15,6 +15,8 @@ fn words(part: SickPart) -> Option<(Words, Words)> {
         (_, Variant::Congested) => (&["network", "link"], &["congest", "load"]),
         (_, Variant::RefusingAudit) => (&["read-only"], &["file system"]),
         (_, Variant::HungAudit) => (&["hangs"], &["file system"]),
+        // The disk still completes some operations.
+        (_, Variant::OnlyReads) => (&["slow", "stalled"], &["device"]),
         (Sickness::HungLink, _) => (&["is cut"], &["routes"]),
         (Sickness::OneWayLink, _) => (&["is cut", "new connections"], &["firewall"]),
         // An idle guest may have no connection that still works.
