@@ -78,8 +78,8 @@ impl Cluster {
     }
 
     /// How many epochs `volume` should leave out before its next one. A replica whose node is away may
-    /// have used the next epochs, and a restored metadata group may have forgotten that. Only the
-    /// restored node can suspect it, and the engine may start on any other.
+    /// have used the next epochs, and a restored metadata group may have forgotten that. This node
+    /// cannot tell whether another one was restored, so every such absence counts.
     pub async fn epochs_to_skip(&self, volume: &Volume) -> u64 {
         let mut away = Vec::from_iter(volume.copies().map(|it| it.node));
         away.retain(|node| *node != self.me.id);

@@ -80,8 +80,8 @@ pub async fn revert(
     Ok((volume.name, (!is_applied).then(|| notice.to_owned())))
 }
 
-/// The engine of a pending revert skips no epochs, so the request does (ADR 0102). Returns the
-/// request's conditions as they hold afterwards.
+/// Skips epochs before a revert, because the revert's engine skips none (ADR 0102). Returns `expect`
+/// with the epoch that the volume has afterwards.
 async fn skip_epochs(
     cluster: &Cluster,
     volume: &Volume,
