@@ -207,6 +207,7 @@ const FORMATS: &[(&str, &str, &str)] = &[
     ("Catalogue export", "crates/meta/src/export.rs", "VERSION"),
     ("A node's `keys` file", "crates/trust/src/key_store.rs", "MAGIC"),
     ("A restricted node's", "crates/agent/src/identity.rs", "VERSION"),
+    ("A node's `member` file", "crates/local/src/own_record.rs", "VERSION"),
     ("Objects in a backup target", "crates/backup/src/crypto.rs", "VERSION"),
     ("Wire frame", "crates/wire/src/frame.rs", "FRAME_VERSION"),
     ("Wire protocol", "crates/wire/src/peer.rs", "PROTOCOL_VERSION"),

@@ -19,7 +19,8 @@ use holdfast_cluster::{Ready, uri};
 use holdfast_io::net::Address;
 use holdfast_local::{
     Config, DataDir, NodeError,
-    listen::{host_name, listen, open_to_group},
+    listen::{listen, open_to_group},
+    own_record::{OwnRecord, name_of_restricted},
 };
 use local_api::LocalApi;
 use std::{future::pending, sync::Arc};
@@ -40,15 +41,16 @@ pub async fn run_restricted(config: Config, on_ready: fn(&Ready)) -> Result<(), 
     if let Some(group) = &config.socket_group {
         open_to_group(group, &[&clients, &callers])?;
     }
-    let name = config.name.clone().map_or_else(host_name, Ok)?;
+    let name = name_of_restricted(&config)?;
     let data_dir = config.data_dir.clone();
-    let uplink = Arc::new(Uplink::new(config, name, identity));
+    let uplink = Arc::new(Uplink::new(config.clone(), name, identity));
     // A restricted node listens only on Unix sockets.
     let tls = uri::TlsPolicy::default();
     let listener = tls.nbd_listener(clients.local_addr());
     let service = Arc::new(LocalApi { uplink: uplink.clone(), listener });
     let announce = async {
         let (node, name) = uplink.accepted().await.map_err(NodeError::Security)?;
+        OwnRecord::store(&config, &name).await;
         let (nbd, api, backend) = (vec![nbd], vec![api], String::new());
         on_ready(&Ready { data_dir, node, name, nbd, api, tls, peer: None, backend, volume: None });
         pending::<Result<(), NodeError>>().await

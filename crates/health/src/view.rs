@@ -5,6 +5,7 @@ mod changes;
 mod collect;
 mod disks;
 mod drains;
+mod ephemeral;
 mod evidence;
 mod failover_keys;
 mod obstacles;

@@ -1,8 +1,13 @@
 //! A node's startup configuration.
 
+use crate::disk_parts::whole_of;
 use holdfast_io::{BackendChoice, signature::Fingerprint};
 use holdfast_meta::{FillLimits, Tags, VolumeName};
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
 
 /// The complete configuration of a node. The command line takes its defaults from the constants
 /// here.
@@ -10,7 +15,8 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 pub struct Config {
     /// Where the node keeps its identity, the metadata group's state and its sockets.
     pub data_dir: PathBuf,
-    /// The node's name, which is unique in the cluster. `None` uses the host name.
+    /// The node's name, which is unique in the cluster. `None` uses the recorded name, or else the
+    /// host's.
     pub name: Option<String>,
     /// The node uses volumes, but has no disks and never votes.
     pub is_compute: bool,
@@ -178,6 +184,14 @@ pub struct PlacementConfig {
     pub fill_limits: FillLimits,
     /// Whether disks are rebalanced automatically.
     pub balance: bool,
+}
+
+impl PlacementConfig {
+    /// The additional tags of the disk at `path`, or of the directory that it is a part of.
+    #[must_use]
+    pub fn tags_of_disk(&self, path: &Path) -> Option<&Tags> {
+        self.disk_tags.get(path).or_else(|| self.disk_tags.get(whole_of(path)))
+    }
 }
 
 impl Default for PlacementConfig {

@@ -1,17 +1,21 @@
 //! Formats a node's disks, and opens them on their shards.
 
+mod contents;
 mod deadline;
 mod division;
+pub mod ephemeral;
 mod inventory;
 pub mod prepare;
 mod probe;
 mod setup;
+pub mod wiped;
 
+pub use contents::Contents;
 pub use division::{parts_of_new, planned_parts};
 pub use inventory::{DiskInventory, UnopenedDisk};
 pub use prepare::{
-    CandidateDisk, check_new_disk, check_path, drive_without_first_part, log_disk, prepare,
-    prepare_all, prepare_known, signatures,
+    CandidateDisk, check_new_disk, check_path, drive_without_first_part, has_vanished, log_disk,
+    prepare, prepare_all, prepare_known, signatures,
 };
 pub(crate) use prepare::{PreparedDrive, is_device_name};
 pub use probe::{await_answer, touch};

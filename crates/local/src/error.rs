@@ -112,7 +112,7 @@ pub enum NodeError {
     DamagedPart { path: PathBuf, cause: String },
     /// The path is blank, but previously held a disk that may return.
     #[error(
-        "{} is blank, and disk {drive} of this node was there; mount or reconnect that disk, or give its new path (--disk); `holdfast disk add` formats a replacement",
+        "{} is blank, and disk {drive} of this node was there; unless it is an ephemeral disk that was wiped, mount or reconnect that disk, or give its new path (--disk); `holdfast disk add` formats a replacement",
         path.display()
     )]
     BlankDisk { path: PathBuf, drive: DriveId },

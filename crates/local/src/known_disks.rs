@@ -2,7 +2,8 @@
 //! one. Device names can change at boot, and a directory may be an unmounted mount point.
 //!
 //! The file `opened` in the data directory has a version line, followed by one line per disk with
-//! its id and its absolute path.
+//! its id and its absolute path. A directory has a further line with its mount, which earlier releases
+//! skip.
 
 use crate::{
     added_disks::read_list,
@@ -25,12 +26,20 @@ use std::{
 /// The name of the list in the data directory.
 pub const FILE: &str = "opened";
 const FIRST_LINE: &str = "holdfast opened disks 1";
+const MOUNT_PREFIX: &str = "mount ";
 
 /// The disk that was last opened at each path. Cloned handles share the list.
 #[derive(Clone)]
 pub struct KnownDisks {
     file: Arc<PathBuf>,
-    entries: Arc<Mutex<BTreeMap<PathBuf, DriveId>>>,
+    entries: Arc<Mutex<Entries>>,
+}
+
+#[derive(Clone, Default, PartialEq)]
+struct Entries {
+    paths: BTreeMap<PathBuf, DriveId>,
+    /// The [`mounts::identity`] of each directory, from when it was last opened.
+    mounts: BTreeMap<DriveId, String>,
 }
 
 impl KnownDisks {
@@ -52,13 +61,18 @@ impl KnownDisks {
 
     /// The paths at which disks have been opened.
     pub fn paths(&self) -> Vec<PathBuf> {
-        self.entries.lock().keys().cloned().collect()
+        self.entries.lock().paths.keys().cloned().collect()
     }
 
     /// The disk that was last opened at `path`.
     pub fn at(&self, path: &Path) -> Option<DriveId> {
         let held = self.entries.lock();
-        held.get(&absolute(path).ok()?).copied()
+        held.paths.get(&absolute(path).ok()?).copied()
+    }
+
+    /// The [`mounts::identity`] of a directory when it was last opened.
+    pub fn mount_of(&self, drive: DriveId) -> Option<String> {
+        self.entries.lock().mounts.get(&drive).cloned()
     }
 
     /// Records the paths of open disks, and writes markers that reveal a missing mount. This call
@@ -68,10 +82,11 @@ impl KnownDisks {
             for (path, drive) in disks {
                 if path.is_dir() {
                     mounts::mark(&path);
+                    held.mounts.extend(mounts::identity(&path).map(|mount| (drive, mount)));
                 }
                 let line = path.to_str().is_some_and(|path| !path.contains('\n'));
                 if let (true, Ok(path)) = (line, absolute(&path)) {
-                    held.insert(path, drive);
+                    held.paths.insert(path, drive);
                 }
             }
         })
@@ -80,20 +95,21 @@ impl KnownDisks {
     /// Forgets a removed disk, so that a blank disk at its path counts as new. This call blocks.
     pub fn forget(&self, path: &Path) -> io::Result<()> {
         self.change(|held| {
-            absolute(path).map(|path| held.remove(&path)).ok();
+            absolute(path).map(|path| held.paths.remove(&path)).ok();
         })
     }
 
     /// Writes the list again if its file was deleted. Returns whether it did. This call blocks.
     pub fn restore(&self) -> io::Result<bool> {
         let held = self.entries.lock();
-        Ok(!held.is_empty() && restore_file(&self.file, serialize(&held).as_bytes())?)
+        Ok(!held.paths.is_empty() && restore_file(&self.file, serialize(&held).as_bytes())?)
     }
 
-    fn change(&self, change: impl FnOnce(&mut BTreeMap<PathBuf, DriveId>)) -> io::Result<()> {
+    fn change(&self, change: impl FnOnce(&mut Entries)) -> io::Result<()> {
         let mut held = self.entries.lock();
         let mut new = held.clone();
         change(&mut new);
+        new.mounts.retain(|drive, _| new.paths.values().any(|it| it == drive));
         if new != *held {
             crashsafe::atomic_write(&self.file, serialize(&new).as_bytes())?;
             *held = new;
@@ -111,7 +127,7 @@ pub fn known_parts(data_dir: &Path, path: &Path) -> usize {
 
 /// Whether a directory has no superblock, or a device starts with zeroes. An unreadable device does
 /// not count as blank, so that opening it reports the error.
-fn is_blank(path: &Path) -> bool {
+pub(crate) fn is_blank(path: &Path) -> bool {
     /// The size of the area at the start of a device that holds the superblocks.
     const SUPERBLOCK_AREA_BYTES: usize = 8192;
     if !path.exists() {
@@ -126,21 +142,26 @@ fn is_blank(path: &Path) -> bool {
     read.is_ok() && beginning.iter().all(|&byte| byte == 0)
 }
 
-fn serialize(disks: &BTreeMap<PathBuf, DriveId>) -> String {
-    let lines = disks.iter().map(|(path, drive)| format!("{drive} {}\n", path.display()));
-    format!("{FIRST_LINE}\n{}", lines.collect::<String>())
+fn serialize(Entries { paths, mounts }: &Entries) -> String {
+    let paths = paths.iter().map(|(path, drive)| format!("{drive} {}\n", path.display()));
+    let mounts = mounts.iter().map(|(drive, mount)| format!("{MOUNT_PREFIX}{drive} {mount}\n"));
+    format!("{FIRST_LINE}\n{}", paths.chain(mounts).collect::<String>())
 }
 
-fn parse(text: &str) -> BTreeMap<PathBuf, DriveId> {
+fn parse(text: &str) -> Entries {
+    fn fields(line: &str) -> Option<(DriveId, &str)> {
+        let (drive, rest) = line.split_once(' ')?;
+        Some((drive.parse().ok()?, rest))
+    }
     let mut lines = text.split('\n');
     if lines.next() != Some(FIRST_LINE) {
-        return BTreeMap::new();
+        return Entries::default();
     }
-    let disk = |line: &str| {
-        let (drive, path) = line.split_once(' ')?;
-        Some((path.into(), drive.parse().ok()?))
-    };
-    lines.filter_map(disk).collect()
+    let mounts = lines.clone().filter_map(|line| fields(line.strip_prefix(MOUNT_PREFIX)?));
+    Entries {
+        paths: lines.filter_map(fields).map(|(drive, path)| (path.into(), drive)).collect(),
+        mounts: mounts.map(|(drive, mount)| (drive, mount.to_owned())).collect(),
+    }
 }
 
 #[cfg(test)]

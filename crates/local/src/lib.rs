@@ -18,6 +18,7 @@ pub mod known_disks;
 pub mod listen;
 pub mod memory;
 pub mod mounts;
+pub mod own_record;
 pub mod space;
 mod wal_size;
 

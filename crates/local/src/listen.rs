@@ -24,7 +24,7 @@ pub fn open_to_group(group: &str, sockets: &[&Listener]) -> Result<(), NodeError
     })
 }
 
-pub fn host_name() -> Result<String, NodeError> {
+pub(crate) fn host_name() -> Result<String, NodeError> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
     name.map(|name| name.trim().to_owned()).map_err(|source| NodeError::System {
         what: "cannot read the host's name; name the node with --name",

@@ -96,6 +96,14 @@ pub fn file_system_of(path: &Path) -> Option<MountEntry> {
     mount_of(&resolved(path), &mountinfo::all().ok()?).cloned()
 }
 
+/// Names the mount that `path` is on, by its mount point and the directory that is mounted there. A new
+/// file system in the same place has the same identity, and whatever a mount usually hides has another.
+#[must_use]
+pub fn identity(path: &Path) -> Option<String> {
+    let mount = file_system_of(path)?;
+    serde_json::to_string(&[mount.dir.to_string_lossy(), mount.root.to_string_lossy()]).ok()
+}
+
 /// The path of `path` within its file system.
 pub(crate) fn place_of(path: &Path) -> Option<PathBuf> {
     let mount = file_system_of(path)?;

@@ -6,3 +6,4 @@ pub(crate) mod data_dir_monitor;
 pub(crate) mod dependency_probes;
 pub(crate) mod disk_monitor;
 pub(crate) mod voter_events;
+pub(crate) mod wiped_disks;

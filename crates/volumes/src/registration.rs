@@ -2,7 +2,7 @@
 
 use holdfast_cluster::{Cluster, PROPOSE_MAX, SummedStatus, runner::Retry};
 use holdfast_engine::runtime::{DiskStatus, ShardGone, ShardStatus};
-use holdfast_local::{NodeError, PlacementConfig, disk_format, disk_parts, disks::DiskInventory};
+use holdfast_local::{NodeError, PlacementConfig, disk_format, disks::DiskInventory};
 use holdfast_meta::{
     Catalogue, Command, ComputeChange, DiskClaim, DiskSpec, FeatureLevel, MetaStatus, NodeSpec,
     ProposeError, ProvisioningChange, REINSTALLED_TAG, Rejected, ReplicaLabel, SchedulingState,
@@ -296,8 +296,7 @@ pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig)
 /// The commands that give a registered node and its drives their configured tags.
 fn tag_changes(catalogue: &Catalogue, me: NodeId, placement: &PlacementConfig) -> Vec<Command> {
     let drives = catalogue.drives().filter(|drive| drive.node == me).map(|drive| {
-        let (path, tags) = (Path::new(&drive.path), &placement.disk_tags);
-        let tags = tags.get(path).or_else(|| tags.get(disk_parts::whole_of(path))).cloned();
+        let tags = placement.tags_of_disk(Path::new(&drive.path)).cloned();
         (TagOwner::Disk(drive.id), tags.unwrap_or_default())
     });
     let all = drives.chain([(TagOwner::Node(me), placement.tags.clone())]);

@@ -243,6 +243,8 @@ pub enum Cause {
     Reservation,
     /// Two running machines have the identity of one restricted node.
     DuplicateNode,
+    /// A volume is only on ephemeral disks, and has no backup.
+    EphemeralDisks,
     /// A cause that a later release added.
     #[serde(other)]
     Other,

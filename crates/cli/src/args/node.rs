@@ -32,7 +32,8 @@ pub(crate) struct NodeSettings {
     #[arg(long, value_name = "DIR", default_value = "./holdfast-data", value_parser = typed::path(), env = "HOLDFAST_DATA_DIR")]
     pub(crate) data_dir: PathBuf,
 
-    /// The node's name, unique in the cluster [default: the host's name]
+    /// The node's name, unique in the cluster [default: the name with which it has joined, or else the
+    /// host's name]
     #[arg(long, value_name = "NAME", value_parser = label, env = "HOLDFAST_NAME")]
     pub(crate) name: Option<String>,
 

@@ -11,6 +11,7 @@ mod blind_spots;
 mod conditions;
 mod dependencies;
 mod duplicates;
+mod ephemeral;
 mod evidence;
 mod latency;
 mod load;
@@ -30,6 +31,7 @@ mod waiting;
 
 pub(crate) use availability::FULL_BELOW_BYTES;
 pub(crate) use conditions::Conditions;
+pub(crate) use ephemeral::{EphemeralEvidence, backup_target_of};
 pub(crate) use evidence::{
     BackupEvidence, DiskEvidence, DrainEvidence, Evidence, Focus, Neighbour, NodeEvidence,
     RebuildEvidence, ReplicaEvidence, StripeEvidence,
@@ -73,6 +75,7 @@ fn apply_rules(report: &mut Report<'_>) {
         throttling::volume(report, volume);
         throttling::zones(report, volume);
     }
+    ephemeral::volumes(report);
     upgrades::changes(report);
     orphans::nodes(report);
     load::connections(report);

@@ -3,7 +3,7 @@
 use super::ClusterView;
 use holdfast_api::types::{DiskFullness, DiskLimits, DiskStatus};
 use holdfast_cluster::{Cluster, Scope};
-use holdfast_local::space::blame_snapshots;
+use holdfast_local::{disks::ephemeral::is_wiped, space::blame_snapshots};
 use holdfast_meta::{Drive, FillLimits, Fullness, ReplicaMember, TagOwner};
 use holdfast_types::DriveId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,6 +91,9 @@ impl ClusterView {
     /// Explains why a disk is not open. Only its own node knows the cause, and records it as an
     /// event.
     fn why_missing(&self, drive: &Drive) -> String {
+        if is_wiped(&self.catalogue, drive.id) {
+            return "it was wiped, and is listed until no volume needs it".to_owned();
+        }
         let mut here = self.unopened.iter().filter(|_| drive.node == self.me.id);
         match here.find(|unopened| unopened.config.path.as_os_str() == &*drive.path) {
             Some(unopened) => unopened.cause.clone(),

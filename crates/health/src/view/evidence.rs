@@ -9,7 +9,7 @@ use crate::{
 };
 use holdfast_api::types::{DiskFullness, DiskStatus, SHARE_STATE_LABEL, Transfer, VolumeState};
 use holdfast_cluster::{Cluster, peer::Subject, volume_settings::describe_qos};
-use holdfast_local::clock::now_ms;
+use holdfast_local::{clock::now_ms, disks::ephemeral::is_wiped};
 use holdfast_meta::{LifecyclePhase, Node, StripeRef, Volume};
 use holdfast_protect::backups::api::transfers;
 use holdfast_types::{DriveId, NodeId, VolumeId};
@@ -76,6 +76,7 @@ impl ClusterView {
             history,
             duplicate_nodes: self.duplicate_nodes(),
             changes: self.changes(only),
+            only_ephemeral: self.only_ephemeral(only),
             late_topics: self.late_topics.clone(),
             ..Evidence::default()
         }
@@ -162,6 +163,7 @@ impl ClusterView {
             path: disk.path,
             failure: disk.failure,
             is_unopened: disk.backend.is_none(),
+            is_wiped: disk.backend.is_none() && is_wiped(&self.catalogue, id),
             used_percent: disk.used_percent,
             available_bytes: disk.available_bytes,
             fullness,

@@ -1,12 +1,12 @@
 //! The control plane's record of the node's disks. The parts of a drive share one entry.
 
-use super::prepare::PreparedDrive;
+use super::prepare::{CandidateDisk, PreparedDrive};
 use crate::config::DiskConfig;
 use holdfast_types::{DiskId, DriveId};
 use parking_lot::Mutex;
 use std::{
-    collections::BTreeMap,
-    path::Path,
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -19,6 +19,7 @@ pub struct DiskInventory {
     unopened: Arc<Mutex<Vec<UnopenedDisk>>>,
     /// The number of disks that the node started with.
     expected: usize,
+    new_paths: Arc<BTreeSet<PathBuf>>,
 }
 
 /// A disk that could not be opened at the start.
@@ -46,9 +47,15 @@ struct InventoryEntry {
 }
 
 impl DiskInventory {
-    /// Creates the inventory of a node that starts with `expected` disks.
-    pub fn expecting(expected: usize) -> Self {
-        Self { expected, ..Self::default() }
+    /// Creates the inventory of a node that starts with these disks.
+    pub fn expecting(disks: &[CandidateDisk]) -> Self {
+        let new_paths = disks.iter().filter(|it| it.is_new).map(|it| it.config.path.clone());
+        Self { expected: disks.len(), new_paths: Arc::new(new_paths.collect()), ..Self::default() }
+    }
+
+    /// The paths that get their first disk at this start.
+    pub fn new_paths(&self) -> &BTreeSet<PathBuf> {
+        &self.new_paths
     }
 
     /// Returns a disk's data capacity in bytes, and the time that it took to open.

@@ -60,6 +60,8 @@ pub struct CandidateDisk {
     /// Whether startup fails if the disk does not open. This holds only for the new disks of a new
     /// node, where a failure is most likely a typing error.
     pub is_required: bool,
+    /// Whether the path holds no disk, and the node has never had one there.
+    pub is_new: bool,
 }
 
 impl CandidateDisk {
@@ -129,8 +131,9 @@ pub fn prepare_all(
                 && (is_formatted(&disk.path) || drive_of_further_parts(&disk.path).is_some())
         };
         let is_required = is_first_start && !is_known && !has_returned();
+        let is_new = !is_known && !is_formatted(&disk.path);
         let prepared = if is_required { Ok(prepared?) } else { prepared };
-        candidates.push(CandidateDisk { config: disk, prepared, is_required });
+        candidates.push(CandidateDisk { config: disk, prepared, is_required, is_new });
     }
     Ok(candidates)
 }
@@ -231,6 +234,12 @@ pub fn check_path(path: &Path) -> Result<(), NodeError> {
 /// Whether a path can only mean a device: a directory made there would be in memory.
 pub(crate) fn is_device_name(path: &Path) -> bool {
     path.starts_with("/dev") && !path.starts_with("/dev/shm")
+}
+
+/// Whether `path` names a device that does not exist. This reads only `/dev`, so it cannot hang.
+#[must_use]
+pub fn has_vanished(path: &Path) -> bool {
+    is_device_name(path) && path.try_exists().is_ok_and(|exists| !exists)
 }
 
 fn cannot_open(path: &Path, source: io::Error) -> NodeError {

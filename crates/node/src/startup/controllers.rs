@@ -6,6 +6,7 @@ use crate::{
     controllers::{
         catalogue_backups::CatalogueBackups, data_dir_monitor::DataDirMonitor,
         dependency_probes::DependencyProbe, disk_monitor::DiskMonitor, voter_events::VoterEvents,
+        wiped_disks::WipedDisks,
     },
 };
 use holdfast_cluster::{
@@ -63,11 +64,12 @@ pub(super) fn spawn(
     tasks.run(node.health.diagnostics.usage.clone().reader(node.cluster.shard.clone()));
     tasks.run(backups::witness::WitnessReports(transfers()));
     tasks.run(backups::checks::SuspectChecks::new(transfers()));
-    // The remaining controllers are for storage nodes: they do the leader's work, or save state for
-    // a cluster recovery.
+    // The remaining controllers are for storage nodes: they replace wiped disks, do the leader's
+    // work, or save state for a cluster recovery.
     if config.is_compute {
         return;
     }
+    tasks.run(WipedDisks::new(cluster(), node.disks.clone(), node.known_disks.clone(), config));
     tasks.run(node.health.diagnostics.paces.clone().reader(cluster()));
     tasks.run(RepairController::new(cluster()));
     tasks.run(VoterEvents::new(cluster()));

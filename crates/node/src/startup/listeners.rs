@@ -1,12 +1,18 @@
 //! Binds a node's listeners, and determines the addresses that it advertises.
 
+use holdfast_cluster::runner::Retry;
 use holdfast_io::net::{Address, Listener};
 use holdfast_local::{
     Config, DataDir, NodeError,
     listen::{listen, open_to_group},
+    own_record::{OwnRecord, expects_addresses},
 };
 use holdfast_serving::portals::LocalPortal;
-use std::net::SocketAddr;
+use std::{io, net::SocketAddr, time::Duration};
+
+/// How long a member waits for its host to get an address. systemd waits as long for a network.
+const ADDRESS_MAX: Duration = Duration::from_secs(120);
+const ADDRESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Every listener of a node, bound before anything is written.
 pub(crate) struct Listeners {
@@ -30,7 +36,29 @@ pub(crate) struct AdvertisedAddresses {
 }
 
 impl Listeners {
-    pub(crate) async fn bind(config: &Config, data: &DataDir) -> Result<Self, NodeError> {
+    /// Binds the listeners. A member waits for an address that its host has not got yet.
+    pub(crate) async fn bind_when_addressed(
+        config: &Config,
+        data: &DataDir,
+        record: Option<&OwnRecord>,
+    ) -> Result<Self, NodeError> {
+        let is_absent = |error: &NodeError| match error {
+            NodeError::Listen { source, .. } => source.kind() == io::ErrorKind::AddrNotAvailable,
+            _ => false,
+        };
+        let error = match Self::bind(config, data).await {
+            Err(error) if is_absent(&error) => error,
+            bound => return bound,
+        };
+        if !expects_addresses(config, record, data.has_metadata()?) {
+            return Err(error);
+        }
+        tracing::warn!(%error, "waiting up to {ADDRESS_MAX:?} for this host to get its address");
+        let retry = Retry::every(ADDRESS_POLL_INTERVAL).within(ADDRESS_MAX);
+        retry.run(is_absent, || Self::bind(config, data)).await
+    }
+
+    async fn bind(config: &Config, data: &DataDir) -> Result<Self, NodeError> {
         let unix = config.nbd_socket.clone().unwrap_or_else(|| data.join("nbd.sock"));
         let mut nbd = vec![listen(&Address::Unix(unix), "--nbd-socket").await?];
         nbd.extend(listen_tcp(config.nbd, "--nbd").await?);

@@ -2,7 +2,7 @@
 
 use crate::context::NodeContext;
 use holdfast_cluster::{ReadyVolume, Stage, security::key_rotation};
-use holdfast_local::NodeError;
+use holdfast_local::{NodeError, own_record::OwnRecord};
 use tokio::sync::watch;
 
 /// Returns when the node serves all operations, and the quick start's volume if it has one.
@@ -12,6 +12,7 @@ pub(super) async fn finish(
 ) -> Result<Option<ReadyVolume>, NodeError> {
     // This cannot fail, because the node owns the sender.
     let _ = registered.wait_for(|registered| *registered).await;
+    OwnRecord::store(&context.config, &context.cluster.me.name).await;
     if context.config.security.secure {
         context.cluster.start.enter(Stage::Securing);
         key_rotation::renew(&context.security, 0).await?;

@@ -6,6 +6,7 @@ use super::{
 };
 use holdfast_cluster::{Cluster, PROPOSE_MAX};
 use holdfast_engine::runtime::{ReplicaError, ShardStatus};
+use holdfast_local::disks::ephemeral::is_ephemeral;
 use holdfast_meta::{
     Catalogue, Command, CommandOutcome, Destruction, ProposeError, ReplicaMember, RetainReason,
     StripeRef,
@@ -170,6 +171,9 @@ impl Reconciler {
         }
         let is_alone = stripe.set.all().count() == 1;
         match fault {
+            ReplicaFault::Missing if is_ephemeral(&self.cluster.catalogue(), disk.drive()) => {
+                tracing::warn!(volume = %id, %name, %replica, %disk, "the replica is missing from its ephemeral disk");
+            }
             ReplicaFault::Missing => tracing::error!(
                 volume = %id, %name, %replica, %disk,
                 "the replica is missing from its disk; restore the disk that it was written to"

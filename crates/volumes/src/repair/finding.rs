@@ -5,6 +5,7 @@ use holdfast_cluster::{
     NodeStates,
     peer::{MemberReport, ReplicaReport},
 };
+use holdfast_local::disks::ephemeral::is_wiped;
 use holdfast_meta::{Catalogue, ReplicaMember, StripeRef};
 use holdfast_types::Lsn;
 
@@ -32,7 +33,7 @@ pub(super) enum Finding {
     Missing,
     /// It exists on a working disk, but the engine has stopped retrying it.
     Abandoned,
-    /// Its disk has failed.
+    /// Its disk has failed, or was wiped.
     DiskFailed,
 }
 
@@ -55,6 +56,7 @@ pub(super) fn classify(
     let Some(report) = states.report(copy.node) else { return Finding::Unreachable };
     let held = report.replica(copy.replica);
     match report.disks.iter().find(|it| it.disk == copy.disk) {
+        None if is_wiped(catalogue, copy.disk.drive()) => return Finding::DiskFailed,
         None => return Finding::Missing,
         Some(disk) if disk.failure.is_some() => return Finding::DiskFailed,
         Some(_) if copy.ready && held.is_none() => return Finding::Missing,

@@ -1,8 +1,8 @@
 //! Rules for nodes and disks that are down, failed, full or missing.
 
 use super::{
-    Component, Draft, Evidence, Report, StripeEvidence, conditions::VOLUMES_NAMED_MAX, measurement,
-    measurements::time, paths, replicas::in_sync,
+    Component, Draft, Evidence, Report, StripeEvidence, conditions::VOLUMES_NAMED_MAX, ephemeral,
+    measurement, measurements::time, paths, replicas::in_sync,
 };
 use holdfast_api::types::{Cause, DiskFullness, Severity};
 use holdfast_cluster::peer::{ProbeReport, Vitals};
@@ -306,12 +306,16 @@ pub(super) fn disks(report: &mut Report<'_>) {
             (Component::Disk(id), evidence.disk_name(id), evidence.name(disk.node));
         let is_full = disk.available_bytes.is_some_and(|bytes| bytes < FULL_BELOW_BYTES);
         if let Some(failure) = &disk.failure {
-            let summary = format!("Disk {name} has failed or is missing.");
+            let (state, remedy) = match disk.is_wiped {
+                true => ("is ephemeral, and was wiped", ephemeral::disk_remedy(evidence, id)),
+                false => ("has failed or is missing", failed_disk_remedy(evidence, id, &node)),
+            };
+            let summary = format!("Disk {name} {state}.");
             let severity = report.severity_of_failure(component);
             let draft = Draft::new(Cause::DiskFailed, severity, component, summary)
                 .fact("error", failure)
                 .facts(evidence.subject_volume().map(in_sync))
-                .remedy(failed_disk_remedy(evidence, id, &node));
+                .remedy(remedy);
             report.add(draft);
         } else if is_full || disk.fullness != DiskFullness::Room {
             let (severity, category, state) = match disk.fullness {

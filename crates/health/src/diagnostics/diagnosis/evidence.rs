@@ -1,6 +1,6 @@
 //! The input of a diagnosis.
 
-use super::{ChangeEvidence, Component};
+use super::{ChangeEvidence, Component, EphemeralEvidence};
 use crate::diagnostics::long_waits::{CutOffUsers, LongWaits};
 use holdfast_api::types::{
     DiskFullness, FillStatus, ReplicaState, Transfer, VolumeBackups, VolumeQos,
@@ -69,6 +69,7 @@ pub(crate) struct Evidence {
     pub(crate) task_names: BTreeMap<Subject, String>,
     /// What an upgrade will change for volumes.
     pub(crate) changes: Vec<ChangeEvidence>,
+    pub(crate) only_ephemeral: Vec<EphemeralEvidence>,
     /// The drains that have not finished.
     pub(crate) drains: BTreeMap<Subject, DrainEvidence>,
     /// The rebuilds on the probed nodes.
@@ -111,6 +112,8 @@ pub(crate) struct DiskEvidence {
     pub(crate) failure: Option<String>,
     /// Its node has not reported it as open.
     pub(crate) is_unopened: bool,
+    /// It is ephemeral, and its node has found it empty.
+    pub(crate) is_wiped: bool,
     pub(crate) used_percent: Option<u8>,
     pub(crate) available_bytes: Option<u64>,
     pub(crate) fullness: DiskFullness,

@@ -2,7 +2,7 @@
 
 use super::{
     Component, Draft, Evidence, FULL_BELOW_BYTES, ReplicaEvidence, Report, StripeEvidence,
-    blind_spots, measurement,
+    blind_spots, ephemeral, measurement,
     measurements::time,
     tasks::{has_paused, see_volume},
 };
@@ -94,6 +94,9 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     if !volume.missing_stripes.is_empty() {
         return missing_stripes(report, volume);
     }
+    if ephemeral::lost_volume(report, volume) {
+        return;
+    }
     let lacks_key = key(report, volume);
     let recover = advice::recover(name);
     let diverged = || volume.replicas.iter().filter(|it| it.doubt == Some(Doubt::Diverged));
@@ -115,10 +118,12 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         let draft = critical(Cause::ReplicaQuorum, summary)
             .follows(report.failure_at(volume.suspects()))
             .facts(volume.voters().map(|replica| replica_state(evidence, replica)))
-            .remedy(format!(
-                "Bring back the nodes or disks of the unavailable replicas, and I/O resumes by \
+            .remedy(ephemeral::quorum_remedy(evidence, volume).unwrap_or_else(|| {
+                format!(
+                    "Bring back the nodes or disks of the unavailable replicas, and I/O resumes by \
                  itself. If they are permanently lost, `{recover}` shows what can be recovered."
-            ));
+                )
+            }));
         report.add_for(volume, draft);
     } else {
         copies(report, volume);
@@ -383,6 +388,7 @@ fn obstacle(evidence: &Evidence, replica: &ReplicaEvidence, node: &str) -> (&'st
         "It rejoins when it can, or is replaced after `--replace-after` if a node has free space.";
     match replica.state {
         ReplicaState::AtRisk => ("on a disk that its node cannot reopen after a restart", add_disk),
+        _ if replica.is_wiped(evidence) => ("on a wiped disk", add_disk),
         _ if has_failed => ("on a failed or missing disk", add_disk),
         _ if replica.lacks_space(evidence) => ("on a full disk", add_disk),
         ReplicaState::Lost => (

@@ -23,7 +23,7 @@ use holdfast_local::{
     data_dir::has_joined_as_restricted,
     disks::{self, DiskInventory},
     known_disks::{self, KnownDisks},
-    listen::host_name,
+    own_record::{self, OwnRecord},
 };
 use holdfast_meta::{BootstrapMode, MetaConfig, NodeSpec, ReplicaLabel};
 use holdfast_protect::backups::Backups;
@@ -48,7 +48,8 @@ impl RunningNode {
     /// is written.
     pub(super) async fn open(config: &Config) -> Result<Self, NodeError> {
         let mut data = open_data_dir(config)?;
-        let listeners = Listeners::bind(config, &data).await?;
+        let record = OwnRecord::load(&data.path);
+        let listeners = Listeners::bind_when_addressed(config, &data, record.as_ref()).await?;
         let advertised = listeners.advertised(config)?;
         preflight::check_client_files(config)?;
         let cannot = |source| NodeError::DirectoryAccess { path: config.data_dir.clone(), source };
@@ -60,7 +61,7 @@ impl RunningNode {
             disks::prepare_all(config, (&added_disks, &known_disks), !data.has_metadata()?)?;
         data.renew_id_if_metadata_lost()?;
 
-        let inventory = DiskInventory::expecting(prepared.len());
+        let inventory = DiskInventory::expecting(&prepared);
         let (propose, proposed) = mpsc::channel::<SetProposal>(PROPOSALS_MAX);
         let forms_alone = !data.has_metadata()?
             && config.seeds.is_empty()
@@ -68,9 +69,9 @@ impl RunningNode {
         let (shard, new_drives) =
             shards::start(config, prepared, data.node(), propose, &inventory, forms_alone).await?;
 
-        let me = NodeSpec {
+        let mut me = NodeSpec {
             id: data.node(),
-            name: config.name.clone().map_or_else(host_name, Ok)?,
+            name: own_record::name_of_member(config, record.as_ref(), None)?,
             zone: config.zone.clone(),
             peer: advertised.peer,
             api: advertised.api,
@@ -87,6 +88,8 @@ impl RunningNode {
         let (transport, socket) = (Arc::new(links.clone()), &listeners.api[0]);
         let meta = metadata::open(meta, transport, &data, &events, &me.name, socket);
         let meta = Box::pin(meta).await?;
+        let registered = own_record::registered_name(&meta.catalogue().borrow(), me.id);
+        me.name = own_record::name_of_member(config, record.as_ref(), registered.as_deref())?;
 
         let found = status.disks.iter().map(|disk| (disk.label.clone().into(), disk.disk.drive()));
         known_disks.record(found).map_err(cannot)?;

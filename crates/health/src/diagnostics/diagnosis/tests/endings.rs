@@ -103,6 +103,8 @@ const FAULTS: &[(Change, Change)] = &[
         |it| it.omitted_nodes = 1,
     ),
     (|it| disk2(it).failure = text(), |it| disk2(it).failure = None),
+    (|it| it.disks.values_mut().for_each(|disk| disk.is_wiped = true), |it| it.volumes.clear()),
+    (|it| it.only_ephemeral.push(EphemeralEvidence::default()), |it| it.only_ephemeral.clear()),
     (|it| (disk2(it).failure, node2(it).down) = (text(), text()), remove_node2),
     (|it| disk2(it).fullness = DiskFullness::Full, |it| disk2(it).fullness = DiskFullness::Room),
     (
