@@ -23,6 +23,7 @@ mod active;
 mod backing;
 mod choose;
 mod directory;
+mod discards;
 mod extents;
 mod filesystem;
 mod holes;

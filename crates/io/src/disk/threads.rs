@@ -8,6 +8,7 @@
 use super::{
     BackingFile, Completion, Disk, FileId, IoQueue, OpenMode,
     active::{ActiveOp, Syscall, SyscallStep},
+    discards::discard,
     root::DiskRoot,
     table::InFlightTable,
 };
@@ -27,9 +28,6 @@ use std::{
 /// The number of workers, which is the disk's maximum queue depth. It allows a few log writes
 /// beside enough reads to keep a device busy.
 const THREADS: usize = 16;
-
-/// `_IO(0x12, 119)` of linux/fs.h.
-const BLKDISCARD: libc::Ioctl = 0x1277;
 
 pub(super) struct ThreadsDisk {
     root: DiskRoot,
@@ -174,7 +172,7 @@ fn work(shared: &WorkerShared) {
 }
 
 /// Blocks all signals on this worker, so that none interrupts a flush.
-fn block_signals() {
+pub(super) fn block_signals() {
     // SAFETY: both calls access only the local signal set, and the old mask's pointer may be null.
     unsafe {
         let mut all: libc::sigset_t = mem::zeroed();
@@ -193,7 +191,7 @@ fn call(fd: RawFd, step: SyscallStep, iovecs: &[libc::iovec]) -> Result<usize, E
     let punch = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
     // SAFETY: the disk keeps `fd` open and outlives its workers. The operation owns the buffers in
     // the list, and no other thread touches them until the result is reaped. A read's `BufMut` is
-    // unique, and therefore writable. BLKDISCARD reads two integers from its array.
+    // unique, and therefore writable.
     let result = unsafe {
         match step.call {
             Syscall::Read => libc::preadv64(fd, list, count, offset),
@@ -204,10 +202,7 @@ fn call(fd: RawFd, step: SyscallStep, iovecs: &[libc::iovec]) -> Result<usize, E
             Syscall::Sync => libc::fdatasync(fd) as isize,
             Syscall::Allocate => libc::fallocate64(fd, 0, offset, len) as isize,
             Syscall::PunchHole => libc::fallocate64(fd, punch, offset, len) as isize,
-            Syscall::DiscardDevice => {
-                let range = [step.offset, step.len];
-                libc::ioctl(fd, BLKDISCARD, range.as_ptr()) as isize
-            }
+            Syscall::DiscardDevice => return discard(fd, step.offset, step.len),
         }
     };
     usize::try_from(result).map_err(|_| {

@@ -20,6 +20,7 @@
 use super::{
     BackingFile, Completion, Disk, FileId, IoQueue, OpenMode,
     active::{ActiveOp, Syscall, SyscallStep},
+    discards::{DiscardJob, DiscardWorker},
     root::DiskRoot,
     table::InFlightTable,
 };
@@ -30,7 +31,7 @@ use std::{
     collections::VecDeque,
     io,
     ops::Range,
-    os::fd::{AsRawFd, BorrowedFd},
+    os::fd::{AsRawFd, BorrowedFd, RawFd},
     thread::sleep,
     time::Duration,
 };
@@ -51,6 +52,9 @@ const NO_MEMORY_WAIT: Duration = Duration::from_millis(1);
 /// `_IO(0x12, 0)` of linux/blkdev.h: discard as an io_uring command, Linux 6.12.
 const BLOCK_URING_CMD_DISCARD: u32 = 0x1200;
 
+/// The `user_data` of the entry that waits for the [`DiscardWorker`]. No operation has this number.
+const DISCARDS_ANSWERED: u64 = u64::MAX;
+
 pub(super) struct UringDisk {
     ring: IoUring,
     root: DiskRoot,
@@ -66,6 +70,10 @@ pub(super) struct UringDisk {
     _pools: Vec<BufPool>,
     /// The reason, if buffers are not registered.
     unregistered: Option<String>,
+    /// Started by the first discard of a device that the ring refuses.
+    discards: Option<DiscardWorker>,
+    /// Whether the ring has the entry [`DISCARDS_ANSWERED`].
+    awaits_discards: bool,
 }
 
 /// A part of an arena that is registered under `index`.
@@ -114,6 +122,8 @@ impl UringDisk {
             vectored_fixed,
             _pools: pools.unwrap_or_default().to_vec(),
             unregistered: None,
+            discards: None,
+            awaits_discards: false,
         };
         disk.unregistered = match pools {
             Some(pools) => disk.register(pools).err().map(|error| error.to_string()),
@@ -235,7 +245,9 @@ impl UringDisk {
 
     /// Submits operations from the backlog, up to the limit on operations in the kernel.
     fn start(&mut self) {
-        while !self.backlog.is_empty() && self.in_kernel < COMPLETIONS {
+        while (!self.backlog.is_empty() || self.unwatched_discards().is_some())
+            && self.in_kernel < COMPLETIONS
+        {
             self.fill();
             if !self.ring.submission().is_empty() {
                 self.enter(0);
@@ -243,7 +255,25 @@ impl UringDisk {
         }
     }
 
+    /// Returns the worker's descriptor if the ring has to wait for it, and does not yet.
+    fn unwatched_discards(&self) -> Option<RawFd> {
+        self.discards.as_ref().filter(|_| !self.awaits_discards)?.awaited_fd()
+    }
+
+    /// Makes the worker's next answer complete an entry, so that the ring's descriptor announces it.
+    fn watch_discards(&mut self) {
+        let Some(fd) = self.unwatched_discards() else { return };
+        let readable = opcode::PollAdd::new(types::Fd(fd), libc::POLLIN as u32);
+        let entry = readable.build().user_data(DISCARDS_ANSWERED);
+        // SAFETY: a poll names no memory.
+        if self.in_kernel < COMPLETIONS && unsafe { self.ring.submission().push(&entry) }.is_ok() {
+            self.awaits_discards = true;
+            self.in_kernel += 1;
+        }
+    }
+
     fn fill(&mut self) {
+        self.watch_discards();
         while self.in_kernel < COMPLETIONS {
             let Some(&number) = self.backlog.front() else { return };
             let entry = self.entry(number).user_data(u64::from(number));
@@ -280,10 +310,35 @@ impl UringDisk {
     fn reap(&mut self, done: &mut Vec<Completion>) {
         for entry in self.ring.completion() {
             self.in_kernel -= 1;
+            if entry.user_data() == DISCARDS_ANSWERED {
+                self.awaits_discards = false;
+                for (number, answer) in self.discards.iter_mut().flat_map(DiscardWorker::answers) {
+                    self.table.answer(number, answer, &mut self.root, &mut self.backlog, done);
+                }
+                continue;
+            }
             let (number, answer) = (entry.user_data() as u32, answer(&entry));
+            // Linux 5.19 to 6.11 answers a discard with `EOPNOTSUPP`, and an older one with `EINVAL`.
+            if matches!(answer, Err(Errno::OPNOTSUPP | Errno::INVAL))
+                && let Some(job) = discard_job(number, &mut self.table, &self.root)
+            {
+                // Without a thread, the refusal stands, and the next discard tries again.
+                self.discards = self.discards.take().or_else(|| DiscardWorker::start().ok());
+                if let Some(worker) = &mut self.discards {
+                    worker.submit(job);
+                    continue;
+                }
+            }
             self.table.answer(number, answer, &mut self.root, &mut self.backlog, done);
         }
     }
+}
+
+/// Returns the operation's current step, if that is the discard of a device.
+fn discard_job(number: u32, table: &mut InFlightTable, root: &DiskRoot) -> Option<DiscardJob> {
+    let SyscallStep { call, file, offset, len } = table.active(number).0.step(root);
+    let fd = root.file(file).fd().as_raw_fd();
+    (call == Syscall::DiscardDevice).then_some(DiscardJob { number, fd, offset, len })
 }
 
 fn answer(entry: &cqueue::Entry) -> Result<usize, Errno> {
@@ -431,6 +486,10 @@ impl Drop for UringDisk {
             self.enter(1);
             self.reap(&mut ended);
             self.backlog.clear();
+        }
+        // The worker uses the descriptors of `root`.
+        if let Some(worker) = self.discards.take() {
+            worker.stop();
         }
         // The kernel tears a ring down asynchronously. Unregister now, so that the locked memory is
         // immediately available again.
