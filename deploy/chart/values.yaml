@@ -46,6 +46,9 @@ node:
   mapCacheMiB: 0
   # Installs and uses a seccomp profile that allows io_uring. false: the runtime's default, and slower I/O by threads.
   ioUring: true
+  # Grants SYS_RESOURCE, with which a node protects itself against memory pressure. Set false only if the container
+  # runtime lacks that capability. See docs/devices.md.
+  protectMemory: true
   # Starts a node's new pod before the old one stops, which shortens the pause of its volumes. The machine then needs
   # room for both pods' requests, or Kubernetes preempts other pods.
   standby: true

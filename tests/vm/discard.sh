@@ -10,7 +10,7 @@ disk=/dev/nullb0
 discarded_mib() { awk '{ print int($14 / 2048) }' /sys/block/nullb0/stat; }
 has_discarded() { [ "$(discarded_mib)" -ge "$1" ]; }
 start_node() {
-    holdfast node --name node1 --disk $disk --backend io_uring --wal-segment-mib 4 --wal-segments 16 --poll-us 0 >>/tmp/node.log 2>&1 &
+    holdfast node --name node1 --disk $disk --backend uring --wal-segment-mib 4 --wal-segments 16 --poll-us 0 >>/tmp/node.log 2>&1 &
     node=$!
 }
 

@@ -42,11 +42,13 @@ says '^Uid:\s0\s' process status || fail "the node no longer runs as root"
 say "the node migrates to the package's user while a volume is mounted"
 admin "$(page hosts 3)"
 admin 'touch /srv/old/after; sync; holdfast cluster secure'
-# 0x4000 is CAP_IPC_LOCK.
-for line in 'Uid:\s[1-9]' 'CapEff:\s0*4000$' 'CapBnd:\s0*4000$' 'NoNewPrivs:\s1' 'Seccomp:\s2'; do
+# 0x4000 is CAP_IPC_LOCK, and 0x1000000 is CAP_SYS_RESOURCE, which the node has dropped.
+for line in 'Uid:\s[1-9]' 'CapEff:\s0*4000$' 'CapBnd:\s0*1004000$' 'NoNewPrivs:\s1' 'Seccomp:\s2'; do
     says "^$line" process status || fail "the process status lacks $line"
 done
-says 'core file size +0 +0' process limits || fail "core dumps are not disabled"
+says '^-1000$' process oom_score_adj || fail "the OOM killer may choose the node"
+# One byte is too small for a core file, and also keeps the kernel from calling a core handler.
+says 'core file size +1 +1' process limits || fail "core dumps are not disabled"
 says ' /etc ro,' process mountinfo || fail "/etc is not read-only"
 says 'io_uring, registered' guest 'holdfast disk list --data-dir /var/lib/holdfast' || fail "the node no longer uses io_uring"
 

@@ -14,6 +14,7 @@ use crate::{
 };
 use holdfast_io::{
     net::Address,
+    reclaim::{self, Unprotected},
     signature::{DeviceInstance, Fingerprint},
 };
 use holdfast_local::{
@@ -28,7 +29,7 @@ use std::{
     path::{Path, PathBuf},
     process::ExitCode,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -40,6 +41,17 @@ const MIB: u64 = 1 << 20;
 const STARTING_STOP_MAX: Duration = Duration::from_secs(3);
 /// The exit code after a second signal, by shell convention: 128 + SIGINT.
 const KILLED: i32 = 130;
+
+/// Why this node is not protected against memory pressure.
+static UNPROTECTED: OnceLock<Unprotected> = OnceLock::new();
+
+/// Protects this node against memory pressure. It runs before the first thread starts, and so before
+/// the log exists.
+pub(crate) fn protect() {
+    if let Err(why) = reclaim::protect_node() {
+        UNPROTECTED.get_or_init(|| why);
+    }
+}
 
 /// The quick start of a single node, with its volume.
 pub(crate) async fn single(mut args: QuickStartArgs) -> Result<ExitCode, Failure> {
@@ -60,14 +72,16 @@ pub(crate) async fn node(settings: NodeSettings) -> Result<ExitCode, Failure> {
         )
         .into());
     }
+    // A quick start is meant to run without privileges, so its nodes do not ask for any.
+    let announce = if settings.parent.is_some() { announce_node } else { announce_service };
     if settings.role == NodeRoleArg::Restricted {
-        return restricted(node_config(settings)?).await;
+        return restricted(node_config(settings)?, announce).await;
     }
-    run(node_config(settings)?, announce_node).await
+    run(node_config(settings)?, announce).await
 }
 
 /// Serves until a signal arrives. A restricted node has nothing to flush or to hand over.
-async fn restricted(config: Config) -> Result<ExitCode, Failure> {
+async fn restricted(config: Config, announce: fn(&Ready)) -> Result<ExitCode, Failure> {
     if !config.security.wrapping_keys.is_empty() {
         tracing::warn!(
             "a restricted node ignores --wrapping-key; delete the key from this machine"
@@ -75,7 +89,7 @@ async fn restricted(config: Config) -> Result<ExitCode, Failure> {
     }
     let mut signals = StopSignals::new()?;
     tokio::select! {
-        ended = Box::pin(holdfast_node::run_restricted(config, announce_node)) => {
+        ended = Box::pin(holdfast_node::run_restricted(config, announce)) => {
             ended.map_err(|error| printable(&error.to_string()).into_owned())?;
         }
         () = signals.next() => {}
@@ -328,6 +342,16 @@ fn announce_volume(ready: &Ready) {
         further: Vec::new(),
     }
     .announce();
+}
+
+fn announce_service(ready: &Ready) {
+    if let Some(why) = UNPROTECTED.get() {
+        tracing::warn!(
+            "the node is not protected against memory pressure, which can stall the devices on this \
+             machine: {why}; grant CAP_SYS_RESOURCE, as the systemd unit and the Helm chart do"
+        );
+    }
+    announce_node(ready);
 }
 
 fn announce_node(ready: &Ready) {

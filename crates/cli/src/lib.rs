@@ -129,6 +129,15 @@ fn may_serve(cli: &Cli) -> bool {
     }
 }
 
+/// Whether this process is itself a node. The parent of a quick start with several nodes is none.
+fn is_node_process(cli: &Cli) -> bool {
+    match &cli.command {
+        Some(Command::Node(node)) => node.command.is_none(),
+        Some(_) => false,
+        None => cli.quick_start.nodes == 1,
+    }
+}
+
 /// Aborts on a panic in every profile, as the release profile does. A node with one dead thread is
 /// worse than a dead node.
 fn panics_end_the_process() {
@@ -160,6 +169,9 @@ fn start(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         && let Some(parent) = node.settings.parent
     {
         supervisor::die_with(parent)?;
+    }
+    if is_node_process(&cli) {
+        foreground::protect();
     }
     if may_serve(&cli) {
         output::start().map_err(|error| format!("cannot start a thread: {error}"))?;

@@ -25,15 +25,16 @@ use crate::{
     DeviceKind, DeviceRecord, DeviceSpec, LinkState,
     registry::{self, Lock, name_of},
     source::{ConnectFailure, Source},
+    udev,
 };
 use error::{HelperError, cannot};
 use handover::{HandoverState, Offer, Ownership};
 use holdfast_block::ClientIdentity;
 use holdfast_frontend::nbd::{AgreedExport, Mode};
-use holdfast_io::net::Stream;
+use holdfast_io::{net::Stream, reclaim};
 use rustix::{
     mm::{MlockAllFlags, mlockall},
-    process::{configure_io_flusher_behavior, setsid},
+    process::setsid,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -128,10 +129,9 @@ fn lock(volume: &str) -> Result<Lock, HelperError> {
 /// Protects this process from memory pressure. Reclaim may depend on the writeback that the helper
 /// performs, so the helper must not wait for reclaim, be paged out, or be chosen by the OOM killer.
 fn protect() {
-    let flushes = configure_io_flusher_behavior(true);
+    let protected = reclaim::protect_helper();
     let locked = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT);
-    let spared = fs::write("/proc/self/oom_score_adj", "-1000");
-    if flushes.is_err() || locked.is_err() || spared.is_err() {
+    if protected.is_err() || locked.is_err() {
         tracing::warn!(
             "cannot protect the device's helper process from memory pressure: this machine denies \
              the required privileges"
@@ -202,12 +202,17 @@ impl Helper {
     }
 
     async fn serve_device(&self, offer: Option<Offer>) -> Result<(), HelperError> {
-        match self.kind {
+        let served = match self.kind {
             DeviceKind::Fuse => fuse_backend::serve_device(self, offer).await,
             DeviceKind::Nbd => nbd_backend::serve_device(self, offer).await,
             DeviceKind::Nvme => nvme_backend::serve_device(self, offer).await,
             DeviceKind::Ublk => ublk_backend::serve_device(self, offer).await,
+        };
+        // A creation that has failed must not leave the marks of its device behind.
+        if served.is_err() && registry::record(&self.source().volume).is_none() {
+            udev::forget(&self.source().volume);
         }
+        served
     }
 
     fn source(&self) -> &Source {
@@ -256,6 +261,7 @@ impl Helper {
             link: LinkState::Connected,
             fallback: self.fallback.clone(),
         };
+        udev::mark_existing(&record);
         let named = record.publish().and_then(|()| name(&self.source().volume, &record.device));
         named.map_err(cannot("name the device"))?;
         *self.record.borrow_mut() = Some(record);
@@ -274,6 +280,7 @@ impl Helper {
         if let Some(record) = self.record.borrow_mut().as_mut() {
             (record.helper, record.supervisor) = (std::process::id(), self.supervisor);
             record.publish()?;
+            udev::mark_existing(record);
         }
         offer.commit();
         report_ready();
@@ -382,6 +389,6 @@ fn name(volume: &str, device: &Path) -> io::Result<()> {
 
 /// Returns what `modprobe` printed. Its failure is no error, because the module may be built in.
 fn load_module(name: &str) -> String {
-    crate::query(Command::new("modprobe").arg(name))
+    crate::query(reclaim::exempt(&mut Command::new("modprobe")).arg(name))
         .unwrap_or_else(|error| format!("cannot run modprobe: {error}"))
 }

@@ -43,6 +43,7 @@ pub mod supervisor;
 mod sysfs;
 mod trim;
 mod ublk;
+mod udev;
 
 pub use attach::{attach, needs_root, recover_orphans};
 pub use bind::{bind, bound, unbind};

@@ -4,7 +4,7 @@ use crate::{
     DeviceKind, DeviceRecord, Error, ListedDevice,
     contents::{self, Contents},
     program::{feed, run},
-    registry,
+    registry, udev,
 };
 use std::{
     fs,
@@ -71,6 +71,7 @@ pub async fn unlock(
     // If the key were in the kernel keyring, resizing the mapping would need the passphrase.
     open.args(["--key-file", "-", "--allow-discards", "--disable-keyring"]);
     open.args(read_only.then_some("--readonly")).arg(path).arg(mapping(&device.record));
+    udev::mark(&order.source.volume, mapping(&device.record));
     feed(&mut open, passphrase, &[0])?;
     let unlocked = registry::find(&order.source.volume).filter(|device| device.plain.is_some());
     unlocked.ok_or_else(|| Error::Program("cryptsetup did not create a device".to_owned()))

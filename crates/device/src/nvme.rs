@@ -24,7 +24,7 @@ fn attribute(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default().trim_end().to_owned()
 }
 
-fn nqn(spec: &DeviceSpec) -> String {
+pub(crate) fn nqn(spec: &DeviceSpec) -> String {
     let source = &spec.source;
     Subsystem::name(&source.volume, &spec.volume_id, source.attachment, spec.reader.is_some())
 }

@@ -12,7 +12,7 @@
 //! | `NAME.sock` | where a successor asks the helper for the device |
 //! | `NAME.growth` | why the file system could not be expanded, until a later attempt succeeds |
 
-use crate::{Error, Source, luks, nvme, sysfs};
+use crate::{Error, Source, luks, nvme, sysfs, udev};
 use holdfast_block::ClientIdentity;
 use holdfast_io::mountinfo;
 use rustix::{
@@ -397,6 +397,7 @@ pub(crate) fn names_with(suffix: &str) -> Vec<String> {
 /// does the client id.
 pub(crate) fn forget(volume: &str) {
     nvme::remove_node(volume);
+    udev::forget(volume);
     // Some of these files may not exist, so errors are ignored.
     let files = ["json", "log", "sock", "growth"].map(|kind| file(volume, kind));
     for gone in [name_of(volume)].into_iter().chain(files) {

@@ -22,6 +22,7 @@ pub mod net;
 pub mod netlink;
 pub mod netns;
 pub mod output;
+pub mod reclaim;
 pub mod signature;
 pub mod text;
 pub mod ublk;

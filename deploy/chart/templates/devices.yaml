@@ -24,6 +24,22 @@ spec:
       hostNetwork: true
       # The pod exits as soon as it has no device left, so this only bounds the wait for a successor.
       terminationGracePeriodSeconds: 3600
+      initContainers:
+        # udev notices the new rule by itself. Devices work without it, so a failure must not stop the pod.
+        - name: udev
+          {{- include "holdfast.image" . | nindent 10 }}
+          {{- include "holdfast.confined" (list . 0) | nindent 10 }}
+          command:
+            - sh
+            - -c
+            - |
+              cd /rules && rm -f holdfast.new && printf %s "$RULES" >holdfast.new && ln -f holdfast.new 12-holdfast.rules ||
+                echo "cannot install the udev rule, so this machine may activate what volumes contain" >&2
+              rm -f /rules/holdfast.new || true
+          env:
+            - {name: RULES, value: {{ .Files.Get "files/12-holdfast.rules" | quote }}}
+          volumeMounts:
+            - {name: udev-rules, mountPath: /rules}
       containers:
         - name: devices
           {{- include "holdfast.image" . | nindent 10 }}
@@ -64,6 +80,7 @@ spec:
         - {name: dev, hostPath: {path: /dev}}
         - {name: modules, hostPath: {path: /lib/modules}}
         - {name: proc, hostPath: {path: /proc}}
+        - {name: udev-rules, hostPath: {path: /run/udev/rules.d, type: DirectoryOrCreate}}
         {{- if $restart }}
         - {name: pod-logs, hostPath: {path: {{ .Values.podLogsDir | default "/var/log/pods" | quote }}}}
         - {name: kubelet, hostPath: {path: {{ quote .Values.kubeletDir }}, type: Directory}}

@@ -202,8 +202,9 @@ spec:
             {{- else }}
             allowPrivilegeEscalation: false
             {{ include "holdfast.seLinux" . }}
-            # io_uring needs IPC_LOCK to pin its registered buffers.
-            capabilities: {drop: [ALL], add: [IPC_LOCK]}
+            # io_uring needs IPC_LOCK to pin its registered buffers. The node uses SYS_RESOURCE to protect itself
+            # against memory reclaim and the OOM killer, and then drops it.
+            capabilities: {drop: [ALL], add: [IPC_LOCK{{ if ne (toString .Values.node.protectMemory) "false" }}, SYS_RESOURCE{{ end }}]}
             {{- if $confined }}
             seccompProfile: {type: Localhost, localhostProfile: holdfast/node.json}
             {{- else }}

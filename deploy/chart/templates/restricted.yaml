@@ -111,7 +111,8 @@ spec:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
             {{ include "holdfast.seLinux" . }}
-            capabilities: {drop: [ALL]}
+            # As in node.yaml, the node protects itself against memory pressure, and then drops the capability.
+            capabilities: {drop: [ALL]{{ if ne (toString .Values.node.protectMemory) "false" }}, add: [SYS_RESOURCE]{{ end }}}
             seccompProfile: {type: RuntimeDefault}
           volumeMounts: *mounts
       volumes:

@@ -242,7 +242,7 @@ func TestDefaultsAreSafe(t *testing.T) {
 			t.Error(name, "has", pod.Spec.Tolerations, pod.Spec.PriorityClassName)
 		}
 	}
-	if slices.Sort(rights); strings.Join(rights, " ") != "devices:privileged driver:privileged node:IPC_LOCK shares:privileged" {
+	if slices.Sort(rights); strings.Join(rights, " ") != "devices:privileged driver:privileged node:IPC_LOCK node:SYS_RESOURCE shares:privileged" {
 		t.Error(rights)
 	}
 	for what, wanted := range map[string]any{
@@ -262,5 +262,19 @@ func TestDefaultsAreSafe(t *testing.T) {
 	}
 	if version := strings.Fields(rig.Run(t, rig.Holdfast(t), "--version"))[1]; pods["node"].Spec.Containers[0].Image != "holdfast:"+version {
 		t.Error("the chart's appVersion is not", version)
+	}
+}
+
+func TestEveryNodeMayProtectItsMemory(t *testing.T) {
+	t.Parallel()
+	for _, restricted := range []string{"true", "false"} {
+		for value, wanted := range map[string]bool{"true": true, "null": true, "false": false} {
+			_, pods := render(t, "node.selector.a=b", "compute.restricted="+restricted, "node.protectMemory="+value)
+			for _, name := range []string{"node", "compute"} {
+				if added := pods[name].Spec.Containers[0].SecurityContext.Capabilities.Add; slices.Contains(added, "SYS_RESOURCE") != wanted {
+					t.Error(name, "has", added, "with", restricted, value)
+				}
+			}
+		}
 	}
 }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     netlink::{DeadLinks, Nbd, NbdDeviceConfig, index_of},
-    registry, sysfs,
+    registry, sysfs, udev,
 };
 use direct::Outcome;
 use holdfast_block::{ArrivalOrder, BlockDevice as _, Geometry};
@@ -28,7 +28,7 @@ use std::{
     fs::File,
     io,
     os::{
-        fd::{AsFd as _, OwnedFd},
+        fd::{AsFd as _, BorrowedFd, OwnedFd},
         unix::net::UnixStream,
     },
     path::PathBuf,
@@ -95,15 +95,19 @@ async fn create(helper: &Helper, nbd: &Nbd) -> Result<(u32, Route), HelperError>
         flags: agreed.flags & !(transmission_flag::SEND_FLUSH | transmission_flag::SEND_FUA),
         wait_s: helper.order.wait_s.unwrap_or(FOR_EVER_S),
     };
+    let connect = |socket: BorrowedFd<'_>, agreed: &AgreedExport| {
+        udev::create_nbd(&helper.source().volume, || nbd.connect(socket, config(agreed)))
+            .map_err(cannot_create)
+    };
     let (first, agreed) = helper.connect_first(Mode::Extended).await?;
     if direct::is_allowed(&helper.order)
         && let Ok(Some((socket, agreed))) = direct::connect(helper).await
     {
-        let index = nbd.connect(socket.as_fd(), config(&agreed)).map_err(cannot_create)?;
+        let index = connect(socket.as_fd(), &agreed)?;
         return Ok((index, Route::Direct(Some(socket))));
     }
     let (ours, kernels) = pair().map_err(cannot_create)?;
-    let index = nbd.connect(kernels.as_fd(), config(&agreed)).map_err(cannot_create)?;
+    let index = connect(kernels.as_fd(), &agreed)?;
     Ok((index, Route::Relayed(Uplink::new(helper, geometry(&agreed), Some(first)), ours)))
 }
 

@@ -15,6 +15,7 @@ use crate::{
     nvme::{self, Controller},
     registry,
     source::ConnectFailure,
+    udev,
 };
 use holdfast_frontend::nbd::Mode;
 use std::{
@@ -57,6 +58,7 @@ async fn create_device(helper: &Helper) -> io::Result<()> {
         ));
     }
     helper.connect_first(Mode::Simple).await.map_err(io::Error::other)?;
+    udev::mark(&helper.source().volume, nvme::nqn(&helper.order));
     let deadline = Instant::now() + FIRST_CONNECT_MAX;
     while Instant::now() < deadline {
         let connected = connect_controller(helper).await.map_err(|error| {

@@ -11,7 +11,7 @@ use super::{
     ublk_queues::{QueueEvent, Queues},
     uplink::{UplinkOwner as _, geometry, geometry_of},
 };
-use crate::{LinkState, registry, sysfs};
+use crate::{LinkState, registry, sysfs, udev};
 use holdfast_frontend::nbd::Mode;
 use holdfast_io::ublk::{self, Device, Params};
 use std::{fs::File, io, thread, time::Duration};
@@ -57,6 +57,7 @@ async fn create(helper: &Helper) -> Result<(), HelperError> {
         owner: helper.identity.get().client,
     });
     let device = device.map_err(failed)?;
+    udev::mark_ublk(&helper.source().volume, &device.path());
 
     let started = async {
         let started = run_blocking(move || {
