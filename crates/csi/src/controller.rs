@@ -67,13 +67,14 @@ pub(crate) struct ControllerService {
     locks: VolumeLocks,
     /// Locks by snapshot or group name, so that creating one does not block calls on its volumes.
     snapshot_locks: VolumeLocks,
+    capacity: capacity::Cache,
 }
 
 impl ControllerService {
     pub(crate) fn new(config: &Config) -> Self {
         let Config { client, gone_after, shares, .. } = config.clone();
-        let (locks, snapshot_locks) = Default::default();
-        Self { client, gone_after, shares, locks, snapshot_locks }
+        let (locks, snapshot_locks, capacity) = Default::default();
+        Self { client, gone_after, shares, locks, snapshot_locks, capacity }
     }
 
     /// Checks that this driver can provide a volume with this context in all of these modes.
@@ -274,13 +275,15 @@ impl Controller for ControllerService {
                 .and_then(|usage| self.check_usable(&[usage], &parameters.context))
                 .is_ok()
         });
-        let nodes = self.client.nodes().await.map_err(of_api)?;
         // All members report the same capacity. A node whose driver has registered before it joined
         // the cluster reports none.
-        let node = asked.accessible_topology.as_ref().and_then(topology::node);
-        let is_member = node.is_none_or(|name| nodes.iter().any(|it| it.name == *name));
+        let (cache, client) = (&self.capacity, &self.client);
+        let is_member = match asked.accessible_topology.as_ref().and_then(topology::node) {
+            Some(name) => cache.is_member(client, name).await.map_err(of_api)?,
+            None => true,
+        };
         let (available, largest) = match usable && is_member {
-            true => capacity::of(&self.client, parameters).await.map_err(of_api)?,
+            true => cache.room(client, asked.parameters, parameters).await.map_err(of_api)?,
             false => (0, 0),
         };
         Ok(Response::new(proto::GetCapacityResponse {

@@ -87,7 +87,8 @@ spec:
           args:
             - --csi-address=/sockets/csi.sock
             - --timeout=90s
-            - --retry-interval-max=10s
+            {{- /* Each failed claim makes the provisioner ask for the capacity of every node again. */}}
+            - --retry-interval-max={{ eq $name "provisioner" | ternary "30s" "10s" }}
             # Each claim takes several requests, and the default allows five per second.
             - --kube-api-qps=50
             - --kube-api-burst=100
@@ -100,10 +101,20 @@ spec:
             - --leader-election-retry-period=1s
             {{- if eq $name "provisioner" }}
             - --default-fstype=ext4
+            # With the default of 100, the creations of a burst of claims time out on a busy disk.
+            - --worker-threads=16
             - --enable-capacity
             - --capacity-ownerref-level=2
             # A node that has just joined gets no new claims until the next poll.
             - --capacity-poll-interval=15s
+            # A change of capacity updates an object for each node and class, by default one per second,
+            # and a new node waits behind those. The driver limits the average to 25 per second.
+            - --kube-api-capacity-qps=200
+            - --kube-api-capacity-burst=400
+            - --capacity-threads=4
+            {{- else if eq $name "attacher" }}
+            # The attacher lists all volumes each minute, and gRPC limits a reply to 4 MiB.
+            - --max-entries=8192
             {{- else if eq $name "resizer" }}
             - --handle-volume-inuse-error=false
             {{- else if eq $name "snapshotter" }}

@@ -1,11 +1,19 @@
 //! Asks the cluster for the room that a class of volumes has.
 
+mod cache;
+
+pub(super) use cache::Cache;
+
 use crate::parameters::Parameters;
 use holdfast_api::{
     client::{Client, ClientError},
     types::{Capacity, CapacityQuery, ErrorCode, Reason},
 };
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Instant,
+};
 
 /// The catalogue's limit on the size of a volume. The scheduler compares each claim's size with the
 /// reported maximum, whatever its source. A maximum that followed the free space would therefore
@@ -13,9 +21,40 @@ use std::collections::BTreeSet;
 const VOLUME_BYTES_MAX: u64 = 64 << 40;
 /// The number of replicas that release 0.8 gives a volume by default.
 const REPLICAS: u8 = 3;
+/// The precision of the reported free space, which is then less than 2% too low and seldom changes.
+/// The size of the largest volume stays exact, because the scheduler admits claims by it.
+const SIGNIFICANT_BITS: u32 = 7;
 
-/// Returns the space for the data of volumes with these parameters, and the size of the largest one.
-pub(super) async fn of(client: &Client, asked: Parameters) -> Result<(u64, u64), ClientError> {
+impl Cache {
+    /// Whether the cluster has a node of this name.
+    pub(super) async fn is_member(&self, client: &Client, name: &str) -> Result<bool, ClientError> {
+        if let Some(members) = self.answers().members(Instant::now()) {
+            return Ok(members.contains(name));
+        }
+        let members: BTreeSet<_> = client.nodes().await?.into_iter().map(|it| it.name).collect();
+        let is_member = members.contains(name);
+        self.answers().set_members(Arc::new(members), Instant::now());
+        Ok(is_member)
+    }
+
+    /// Returns the space for the data of a class's volumes, and the size of the largest one.
+    pub(super) async fn room(
+        &self,
+        client: &Client,
+        class: HashMap<String, String>,
+        parsed: Parameters,
+    ) -> Result<(u64, u64), ClientError> {
+        let class = class.into_iter().collect();
+        if let Some(room) = self.answers().room(&class, Instant::now()) {
+            return Ok(room);
+        }
+        let room = ask(client, parsed).await?;
+        self.answers().set_room(class, room, Instant::now());
+        Ok(room)
+    }
+}
+
+async fn ask(client: &Client, asked: Parameters) -> Result<(u64, u64), ClientError> {
     let replicas = asked.settings.replicas;
     let query = CapacityQuery {
         replicas,
@@ -42,7 +81,12 @@ pub(super) async fn of(client: &Client, asked: Parameters) -> Result<(u64, u64),
         }
         found => found?,
     };
-    Ok((found.available_bytes, found.largest_bytes.unwrap_or(VOLUME_BYTES_MAX)))
+    Ok((round_down(found.available_bytes), found.largest_bytes.unwrap_or(VOLUME_BYTES_MAX)))
+}
+
+fn round_down(bytes: u64) -> u64 {
+    let dropped = (u64::BITS - bytes.leading_zeros()).saturating_sub(SIGNIFICANT_BITS);
+    bytes >> dropped << dropped
 }
 
 /// Divides the free bytes of disks, given with their nodes, among the replicas. This ignores tags, zones
@@ -56,6 +100,14 @@ fn estimate(free: Vec<(&str, u64)>, replicas: Option<u8>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rounding_hides_small_writes_but_not_small_disks() {
+        for bytes in [0, 1, 4097, 33 << 20, (1 << 30) - 1, u64::MAX] {
+            assert!((bytes - bytes / 64..=bytes).contains(&round_down(bytes)), "{bytes}");
+        }
+        assert_eq!(round_down((1 << 40) - 4096), round_down((1 << 40) - (1 << 30)));
+    }
 
     #[test]
     fn an_older_cluster_offers_its_free_space_divided_among_the_replicas() {
