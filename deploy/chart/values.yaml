@@ -72,6 +72,8 @@ compute:
   # Whether these nodes can reach only their own volumes: true, false or auto. With auto, `helm install` restricts
   # them, and an upgrade changes nothing. Argo CD and `helm template` need true. See docs/restricted-nodes.md.
   restricted: auto
+  # The annotations of restricted pods. Of `node.podAnnotations`, they get only those of Multus.
+  podAnnotations: {}
   resources:
     requests: {cpu: 100m, memory: 256Mi}
 
@@ -136,7 +138,7 @@ encryption:
     url: ""
     # Your Secret with the entry `token`.
     tokenSecret: ""
-    # Instead of tokenSecret, a file that Vault's agent keeps in the node's container.
+    # Instead of tokenSecret, a file that Vault's agent keeps in the node's container: see deploy/values/vault.yaml.
     tokenFile: ""
     # Your Secret with the entry `ca.crt`. Default: the public certificate authorities.
     caSecret: ""

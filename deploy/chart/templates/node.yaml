@@ -50,7 +50,7 @@ spec:
   template:
     metadata:
       labels: {{ merge (include "holdfast.labels" $component | fromYaml) (.Values.node.podLabels | default dict) | toJson }}
-      annotations: {{ merge $annotations (.Values.node.podAnnotations | default dict) | toJson }}
+      annotations: {{ merge $annotations (.Values.node.podAnnotations | default dict) $keys.annotations | toJson }}
     spec:
       {{- include "holdfast.machinePod" . | nindent 6 }}
       {{- if not $stores }}

@@ -8,6 +8,7 @@ metadata: {{- include "holdfast.metadata" (list . "restricted") | nindent 2 }}
 {{- fail "restricted nodes do not serve NVMe; choose another devices.kind, or set compute.restricted=false" }}
 {{- end }}
 {{- $standby := ne (toString .Values.node.standby) "false" }}
+{{- $networks := pick (.Values.node.podAnnotations | default dict) "k8s.v1.cni.cncf.io/networks" "v1.multus-cni.io/default-network" }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -27,35 +28,8 @@ metadata: {{- include "holdfast.metadata" (list . "restricted") | nindent 2 }}
         object.data[key].matches("^[0-9a-f]{64}$"))
       message: holdfast-restricted may request a token only for its own machine
 ---
-# A kubelet could otherwise make its machine look like a storage machine, and so get a pod with the cluster's secrets.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata: {name: holdfast-kubelets}
-spec: {policyName: holdfast-kubelets, validationActions: [Deny]}
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata: {name: holdfast-kubelets}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
-      - {apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [nodes, nodes/status]}
-      - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}
-  matchConditions:
-    - name: kubelets
-      expression: request.userInfo.username.startsWith("system:node:")
-  validations:
-    - expression: >-
-        request.operation == "CREATE" ? !object.metadata.?labels[?"csi.holdfast.internal/storage"].hasValue() :
-        {{ append (keys .Values.node.selector | sortAlpha) "csi.holdfast.internal/storage" | toJson }}.all(key,
-        object.metadata.?labels[?key] == oldObject.metadata.?labels[?key])
-      message: a kubelet may not change the labels that choose Holdfast's storage machines
-    - expression: >-
-        request.kind.kind != "Pod" || object.metadata.?labels[?"app.kubernetes.io/name"].orValue("") != "holdfast"
-      message: a kubelet may not create pods with Holdfast's labels
----
 # These pods get no Secret, no cloud identity, and none of `node.settings` and `node.env`, which can hold secrets.
+# An annotation can ask a webhook for credentials, so they inherit only those that attach the replication network.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "holdfast.metadata" (list . "compute") | nindent 2 }}
@@ -68,7 +42,7 @@ spec:
   template:
     metadata:
       labels: {{ merge (include "holdfast.labels" "compute" | fromYaml) (.Values.node.podLabels | default dict) | toJson }}
-      annotations: {{ merge (include "holdfast.nodeAnnotations" . | fromYaml) (.Values.node.podAnnotations | default dict) | toJson }}
+      annotations: {{ merge (include "holdfast.nodeAnnotations" . | fromYaml) ((.Values.compute).podAnnotations | default dict) $networks | toJson }}
     spec:
       {{- include "holdfast.machinePod" . | nindent 6 }}
       affinity: {{- include "holdfast.offStorage" . | nindent 8 }}

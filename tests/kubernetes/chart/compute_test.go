@@ -1,7 +1,9 @@
 package chart
 
 import (
+	"maps"
 	"slices"
+	"strings"
 	"testing"
 
 	core "k8s.io/api/core/v1"
@@ -62,5 +64,31 @@ func TestRestrictedMachinesGetNoSecret(t *testing.T) {
 	}
 	if !slices.Contains(pods["compute"].Spec.Containers[0].Args, "--role=restricted") {
 		t.Error("the compute nodes are not restricted")
+	}
+}
+
+func TestRestrictedPodsInheritOnlyTheAnnotationOfTheirNetwork(t *testing.T) {
+	t.Parallel()
+	_, pods := render(t, "--values="+deploy+"/values/vault.yaml", "node.selector.a=x", "compute.restricted=true", "compute.podAnnotations.own=x",
+		`node.podAnnotations.iam\.amazonaws\.com/role=backups`, `node.podAnnotations.k8s\.v1\.cni\.cncf\.io/networks=storage`)
+	wanted := []string{"csi.holdfast.internal/feature-level", "k8s.v1.cni.cncf.io/networks", "kubectl.kubernetes.io/default-container", "own"}
+	if found := slices.Sorted(maps.Keys(pods["compute"].Annotations)); !slices.Equal(found, wanted) {
+		t.Error("restricted pods have the annotations", found)
+	}
+}
+
+func TestTheMutatingPolicyHasTheNewestVersionThatTheClusterServes(t *testing.T) {
+	t.Parallel()
+	const group, kind = "admissionregistration.k8s.io/", "MutatingAdmissionPolicy"
+	values := []string{"node.selector.a=x", "compute.restricted=true"}
+	if manifest, _ := render(t, values...); strings.Contains(manifest, kind) {
+		t.Error("a cluster without that API would refuse the chart")
+	}
+	for _, version := range []string{"v1beta1", "v1"} {
+		values = append(values, "--api-versions="+group+version+"/"+kind)
+		manifest, _ := render(t, values...)
+		if found := find(t, manifest, kind, "holdfast-kubelets").GetAPIVersion(); found != group+version {
+			t.Error("the policy has the version", found, "instead of", version)
+		}
 	}
 }

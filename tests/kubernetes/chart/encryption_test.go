@@ -48,3 +48,22 @@ func TestOnlyNodesGetTheKeySourcesAndStartWithoutThem(t *testing.T) {
 		}
 	}
 }
+
+func TestVaultsAgentGetsDefaultsThatAnnotationsOverride(t *testing.T) {
+	t.Parallel()
+	const given = `--set-string=node.podAnnotations.vault\.hashicorp\.com/agent-`
+	for value, wanted := range map[string][2]string{
+		"node.selector.a=x":              {"0", "false"},
+		given + "run-as-group=7":         {"7", "false"},
+		given + "pre-populate-only=true": {"0", ""},
+		"encryption.vault.url=":          {"", ""},
+	} {
+		_, pods := render(t, "--values="+deploy+"/values/vault.yaml", value)
+		for name, pod := range pods {
+			found := [2]string{pod.Annotations["vault.hashicorp.com/agent-run-as-group"], pod.Annotations["vault.hashicorp.com/agent-pre-populate"]}
+			if (name == "node" || name == "compute") && found != wanted {
+				t.Error(value, "gives", name, found)
+			}
+		}
+	}
+}
