@@ -52,8 +52,10 @@ kubeconfig() {
         contexts: [{name: lab, context: {cluster: lab, user: lab, namespace: $SYSTEM}}],
         clusters: [{name: lab, cluster: {server: 'https://127.0.0.1:6443', certificate-authority: '$work/ca.crt'}}]}" >"$1.conf"
 }
-chart() { helm upgrade --install holdfast "$here/../../deploy/chart" --create-namespace --set image.repository=holdfast >/dev/null; }
+# shellcheck disable=SC2120 # Some parts pass values.
+chart() { helm upgrade --install holdfast "$here/../../deploy/chart" --create-namespace --set image.repository=holdfast "$@" >/dev/null; }
 
+# api_server [OPTION...]
 api_server() {
     local token certify=(openssl req -x509 -newkey rsa:2048 -nodes -days 2)
     "${certify[@]}" -subj /CN=authority -keyout ca.key -out ca.crt 2>/dev/null
@@ -67,7 +69,7 @@ api_server() {
         --endpoint-reconciler-type none --cert-dir certs --tls-cert-file tls.crt --tls-private-key-file tls.key \
         --token-auth-file tokens.csv --authorization-mode RBAC --allow-privileged --service-cluster-ip-range 10.202.0.0/24 \
         --service-account-key-file tls.crt --service-account-signing-key-file tls.key \
-        --service-account-issuer https://kubernetes.default.svc --disable-admission-plugins ServiceAccount,TaintNodesByCondition
+        --service-account-issuer https://kubernetes.default.svc --disable-admission-plugins ServiceAccount,TaintNodesByCondition "$@"
     eventually kubectl get --raw /readyz
     chart
     kubeconfig controller "$(k create token holdfast-controller)"
