@@ -177,6 +177,6 @@ part_claims() {
         echo "the $name peaked at $(peak_mib "$name") MiB"
         total=$((total + $(peak_mib "$name")))
     done
-    requested=$(controller_pod '[.containers[].resources.requests.memory | rtrimstr("Mi") | tonumber] | add')
+    requested=$(controller_pod '[.containers[] | select(.name != "control").resources.requests.memory | rtrimstr("Mi") | tonumber] | add')
     ((total <= requested)) || fail "the controller's pod uses $total MiB, and requests $requested"
 }

@@ -83,7 +83,12 @@ spec:
         {{- range $name := $sidecars }}
         - name: {{ $name }}
           image: {{ index $.Values.sidecars $name | quote }}
-          {{- include "holdfast.confined" (list $ 0) | nindent 10 }}
+          {{- /* The sidecars cache all claims and volumes. Resources that the user has chosen stay as they are. */}}
+          {{- $resources := deepCopy ($.Values.resources | default dict) }}
+          {{- if and (eq (toString ($resources.requests).memory) "80Mi") (not ($resources.limits).memory) }}
+          {{- $_ := set $resources.requests "memory" (eq $name "provisioner" | ternary "160Mi" "112Mi") }}
+          {{- end }}
+          {{- include "holdfast.confined" (list (dict "Values" (dict "resources" $resources "seLinuxType" $.Values.seLinuxType)) 0) | nindent 10 }}
           args:
             - --csi-address=/sockets/csi.sock
             - --timeout=90s

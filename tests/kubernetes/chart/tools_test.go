@@ -48,3 +48,19 @@ func TestEachClassHasCapacityOnNodesWithoutADriver(t *testing.T) {
 		}
 	}
 }
+
+func TestTheSidecarsRequestMoreMemoryUnlessTheUserHasChosenIt(t *testing.T) {
+	t.Parallel()
+	for value, wanted := range map[string]string{
+		"resources.requests.cpu=20m": "160Mi", "resources.requests.memory=1Gi": "1Gi", "resources.limits.memory=100Mi": "80Mi", "resources=null": "0",
+	} {
+		_, pods := render(t, value)
+		requests := map[string]string{}
+		for _, container := range pods["controller"].Spec.Containers {
+			requests[container.Name] = container.Resources.Requests.Memory().String()
+		}
+		if requests["provisioner"] != wanted || requests["control"] == "160Mi" {
+			t.Error(value, "gives", requests)
+		}
+	}
+}
