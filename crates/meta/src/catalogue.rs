@@ -45,6 +45,7 @@ mod unconfirmed;
 mod usage;
 mod volume_table;
 mod volumes;
+mod write_off;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -95,6 +96,7 @@ pub use succession::{DiskClaim, REINSTALLED_TAG};
 pub use trash::TrashChange;
 pub use unconfirmed::UnconfirmedVolume;
 pub use volume_table::VolumeTotals;
+pub use write_off::{Removal, WriteOff};
 
 use crate::VolumeName;
 use holdfast_types::{

@@ -33,7 +33,7 @@ impl FeatureLevel {
     pub const V7: Self = Self(7);
     /// Release 0.8: the trash, and lower bounds of the replicas' progress.
     pub const V8: Self = Self(8);
-    /// Release 0.9: volumes in the trash give up single replicas.
+    /// Release 0.9: volumes in the trash give up single replicas, and are written off with a lost node.
     pub const V9: Self = Self(9);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self::V9;
@@ -78,7 +78,10 @@ impl Command {
             }
             Self::Provisioning(DefaultReplicas(_) | TieBreaker(..))
             | Self::Trash(
-                TrashChange::GiveWay(_) | TrashChange::SetTerm(..) | TrashChange::Spare(..),
+                TrashChange::GiveWay(_)
+                | TrashChange::SetTerm(..)
+                | TrashChange::Spare(..)
+                | TrashChange::WriteOff(_),
             ) => FeatureLevel::V9,
             Self::ChangeSettings { patch, .. } => self.tag_level().max(patch.level()),
             Self::CreateVolume(new) => released().unwrap_or_else(|| {

@@ -37,14 +37,14 @@ pub use catalogue::{
     GROUP_VOLUMES_MAX, GivenUp, Inflow, InflowGuard, InflowStage, InitialSetting, LabelChanges,
     Labels, LifecyclePhase, Lineage, MAJORITY_MINIMUM_TAG, MEMBERS_MAX, NewClone, NewerReplica,
     Node, Part, PartRef, PlacementRules, Precondition, ProgressChange, Protection,
-    ProvisioningChange, RECOVERED_LABEL, REINSTALLED_TAG, RebalanceRequest, ReplicaMember,
+    ProvisioningChange, RECOVERED_LABEL, REINSTALLED_TAG, RebalanceRequest, Removal, ReplicaMember,
     ReplicaMove, ReplicaSet, ReplicaState, RestorePoint, RetainReason, SNAPSHOTS_PER_VOLUME_MAX,
     Schedule, ScheduleAction, ScheduleKey, ScheduleOptions, ScheduleSpec, Schedules,
     SchedulingState, SecurityChange, SettingsPatch, Snapshot, SnapshotChange, SnapshotLabel,
     SnapshotPart, SnapshotRejection, SnapshotStage, Stripe, StripeRef, Surrender, TagOwner,
     TargetKey, TargetName, TargetRecord, TrashChange, TrashEntry, TrashTerm, UnconfirmedVolume,
     ViewJobs, Volume, VolumeReservations, VolumeRole, VolumeSettings, VolumeSource, VolumeTotals,
-    ZonePolicy, default_minimum,
+    WriteOff, ZonePolicy, default_minimum,
 };
 pub use command::{Access, Command, NewVolume};
 pub use export::{CatalogueExport, CatalogueExportError};

@@ -71,10 +71,15 @@ pub(crate) async fn purge(
     let snapshots = of_classes.map(|it| it.id).collect();
     let purge = TrashChange::Purge { volume: volume.id, version: volume.trash_version, snapshots };
     cluster.propose(Command::Trash(purge)).await?;
+    record_purge(cluster, volume, &cause);
+    Ok(())
+}
+
+/// Logs the purge of `volume`, and records its event. `cause` ends the sentence.
+pub fn record_purge(cluster: &Cluster, volume: &Volume, cause: &str) {
     let Volume { id, name, .. } = volume;
     tracing::info!(volume = %id, %name, "purged from the trash {cause}");
     cluster.events.record(format!("volume {name}: purged from the trash {cause}; its id was {id}"));
-    Ok(())
 }
 
 /// Purges a volume whose last copy was on a wiped disk (ADR 0135).

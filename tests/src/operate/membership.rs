@@ -3,6 +3,7 @@
 //! running node its volume, or an identity that the manual says is kept.
 
 mod holders;
+mod lost_trash;
 mod machine;
 mod newcomer;
 mod restricted;
@@ -149,6 +150,11 @@ impl World<'_> {
         site.settle(nodes).await?;
         for _ in 0..PLAIN_NEWCOMERS {
             Box::pin(Machine::new(site, &self.random, nodes).come_and_go()).await?;
+            site.settle(nodes).await?;
+        }
+        // A single storage node has no quorum once its second voter is lost.
+        if nodes > 1 {
+            Box::pin(Machine::new(site, &self.random, nodes).be_lost_with_trash()).await?;
             site.settle(nodes).await?;
         }
         for node in 0..nodes {

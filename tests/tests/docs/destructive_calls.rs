@@ -13,7 +13,8 @@ const RUST_CALLS: &str = "remove_file remove_dir_all fs::unlink unlinkat crashsa
     ftruncate truncate(true) File::create fs::write fallocate DiskStore::format Drive::format \
     SlotStore::format format_over blank_check::clear Fingerprint::of_id overwrite_disk delete_replica \
     discard_replica reset_replica abandon_replica begin_history release_origin delete_volume \
-    delete_volume_for_good TrashChange::Purge TrashChange::GiveWay Command::DeleteVolume SnapshotChange::Delete mkfs::make wipefs blkdiscard";
+    delete_volume_for_good TrashChange::Purge TrashChange::GiveWay TrashChange::WriteOff \
+    Command::DeleteVolume SnapshotChange::Delete mkfs::make wipefs blkdiscard";
 /// The calls that destroy stored data only in one part of the code.
 const LOCAL_CALLS: [(&str, &str); 5] = [
     ("replica/", "Op::Discard"),

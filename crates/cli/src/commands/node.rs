@@ -90,8 +90,8 @@ pub(crate) enum NodeCommand {
     Remove {
         /// The node's name or id.
         node: String,
-        /// The node is permanently lost: also drop its non-voting replicas. For a restricted node,
-        /// detach its volumes.
+        /// The node is permanently lost: also drop its non-voting replicas and, if it is down, purge
+        /// the volumes in the trash that only it holds. For a restricted node, detach its volumes.
         #[arg(long)]
         force: bool,
         /// Refuse to remove a node that is running.

@@ -269,13 +269,22 @@ fn has_quorum(volume: &VolumeStatus) -> bool {
 /// A deleted node stays until all its replicas are rebuilt. A reinstalled machine may be the only
 /// place for those replicas, so its old node leaves when each volume has all its other replicas, or
 /// one on every running node.
+///
+/// The removal writes off the trash that only this node holds, and the catalogue refuses it for a volume
+/// that must stay. The trash of a node whose devices a successor reads may yet be found, so it counts.
 fn departure(storage: &Storage, node: &NodeStatus, absence: Absence) -> Step {
     let running = storage.nodes.iter().filter(|it| it.online).count();
+    let has_successor = node.tags.iter().any(|tag| tag == REINSTALLED_TAG);
+    let is_written_off = |volume: &VolumeStatus| {
+        let is_only_here = volume.replicas.iter().all(|it| it.node == node.name);
+        volume.stay.is_some() && is_only_here && !has_successor
+    };
     let depends = |volume: &&VolumeStatus| {
         let others = usize::from(volume.replicas_wanted).saturating_sub(1).min(running);
         let is_spare =
             absence == Absence::Reinstalled && has_quorum(volume) && in_sync(volume) >= others;
         volume.replicas.iter().any(|it| it.node == node.name && (it.voter || !is_spare))
+            && !is_written_off(volume)
     };
     let Some(names) = volume_names(storage.volumes.iter().filter(depends)) else {
         return Step::Forget { id: node.id.clone(), absence };
@@ -302,6 +311,17 @@ mod tests {
             let step = departure(&storage, &storage.nodes[0], absence);
             matches!(step, Step::Event(_, cause) if cause.contains(": db;"))
         })
+    }
+
+    #[test]
+    fn the_trash_keeps_a_node_only_if_it_may_survive() {
+        let trashed = |nodes| VolumeStatus { stay: Some(1), ..volume("db", nodes, 3, 1) };
+        assert_eq!(is_kept(trashed("a")), [false, false]);
+        assert_eq!(is_kept(trashed("abc")), [true, true]);
+        let mut storage = storage("abc", "", [trashed("a")]);
+        storage.nodes[0].tags.push(REINSTALLED_TAG.to_owned());
+        let step = departure(&storage, &storage.nodes[0], Absence::Deleted);
+        assert!(matches!(step, Step::Event(Reason::StorageNodeKept, _)), "{step:?}");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The trash: deleted volumes that keep their data for a time, and can be undeleted (ADR 0105).
 
 use super::unconfirmed::name_with_id;
-use super::{Catalogue, IndexKey, RoleChange, Surrender, TrashEntry, TrashTerm};
+use super::{Catalogue, IndexKey, RoleChange, Surrender, TrashEntry, TrashTerm, WriteOff};
 use crate::{
     CommandOutcome, CommandResult, Lineage, Rejected, ScheduleAction, Snapshot, SnapshotRejection,
     StripeRef, Volume, VolumeName,
@@ -59,6 +59,8 @@ pub enum TrashChange {
     SetTerm(VolumeId, Option<TrashTerm>),
     /// Sets [`BackupState::spared`](crate::BackupState::spared) of the first volume.
     Spare(VolumeId, BTreeSet<VolumeId>),
+    /// Removes a lost node, and purges the volumes in the trash that only it holds.
+    WriteOff(WriteOff),
 }
 
 impl Snapshot {
@@ -160,6 +162,7 @@ impl Catalogue {
             TrashChange::Spare(id, spared) => {
                 self.update(*id, |it| it.backups.spared.clone_from(spared))?;
             }
+            TrashChange::WriteOff(write_off) => return self.write_off(write_off),
         }
         Ok(CommandOutcome::Done)
     }
@@ -255,7 +258,7 @@ impl Catalogue {
         self.update(id, |it| it.name.clone_from(name)).map(drop)
     }
 
-    fn purge_from_trash(
+    pub(super) fn purge_from_trash(
         &mut self,
         id: VolumeId,
         version: u32,

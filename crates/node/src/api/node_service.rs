@@ -59,7 +59,7 @@ impl NodeApi for ApiService {
     }
 
     async fn forget_node(&self, node: String) -> ApiResult<()> {
-        nodes::forget_node(&self.cluster, &node).await
+        nodes::forget_node(&self.context, &node).await
     }
 
     async fn removed_nodes(&self) -> ApiResult<Vec<RemovedNode>> {

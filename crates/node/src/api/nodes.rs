@@ -9,8 +9,9 @@ use holdfast_cluster::{
     api::errors,
     security::{self, key_rotation},
 };
-use holdfast_meta::{Command, SchedulingState, SecurityChange};
+use holdfast_meta::{Command, LifecyclePhase, SchedulingState, SecurityChange, WriteOff};
 use holdfast_types::NodeId;
+use holdfast_volumes::trash::record_purge;
 use plan::{Refusal, Step};
 use std::time::Duration;
 use tokio::{sync::watch, time::timeout};
@@ -51,9 +52,17 @@ pub(super) async fn remove(context: &NodeContext, name: &str, force: bool) -> Ap
     let tokens = plan::tokens_of_absent(&cluster.catalogue(), name);
     let had_tokens = !tokens.is_empty();
     apply(context, tokens).await?;
+    let down = match plan::holder_of_trash(&cluster.catalogue(), name) {
+        Some(node) if force && !is_running(cluster, node).await => Some(node),
+        _ => None,
+    };
     // The node may have returned with its token meanwhile.
-    let steps = plan::removal(&cluster.catalogue(), cluster.me.id, name, force, had_tokens);
+    let steps = plan::removal(&cluster.catalogue(), cluster.me.id, name, force, had_tokens, down);
     apply(context, steps.map_err(Refusal::into_error)?).await
+}
+
+async fn is_running(cluster: &Cluster, node: NodeId) -> bool {
+    node == cluster.me.id || cluster.summary(node).await.is_ok()
 }
 
 async fn apply(context: &NodeContext, steps: Vec<Step>) -> ApiResult<()> {
@@ -63,6 +72,10 @@ async fn apply(context: &NodeContext, steps: Vec<Step>) -> ApiResult<()> {
             Step::Remove { node, force } => {
                 let removed = cluster.meta.remove_node(node, force, PROPOSE_MAX).await;
                 removed.map_err(|error| errors::refused(cluster, error))?;
+            }
+            Step::WriteOff(planned) => write_off(cluster, planned).await?,
+            Step::Forget(node) => {
+                errors::propose(cluster, Command::ForgetNode { node }).await?;
             }
             Step::RevokeToken(name) => {
                 errors::propose(cluster, Command::Security(SecurityChange::Revoke(name))).await?;
@@ -80,16 +93,33 @@ async fn apply(context: &NodeContext, steps: Vec<Step>) -> ApiResult<()> {
     Ok(())
 }
 
+/// Proposes the write-off, and records an event for each volume that it has purged.
+async fn write_off(cluster: &Cluster, planned: WriteOff) -> ApiResult<()> {
+    let before = cluster.catalogue();
+    errors::propose(cluster, planned.clone().into()).await?;
+    let after = cluster.catalogue();
+    let node = before.node(planned.node).map_or(planned.node.to_string(), |it| it.name.clone());
+    let cause = format!("because the lost node {node} was removed");
+    let is_purged = |id| after.volume(id).is_none_or(|it| it.phase == LifecyclePhase::Deleting);
+    for &(id, _) in planned.stays.iter().filter(|(id, _)| is_purged(*id)) {
+        if let Some(volume) = before.volume(id) {
+            record_purge(cluster, volume, &cause);
+        }
+    }
+    Ok(())
+}
+
 /// Forgets a node, by name or id. The leader then drops it from the group, and its key is revoked.
-pub(super) async fn forget_node(cluster: &Cluster, name: &str) -> ApiResult<()> {
+pub(super) async fn forget_node(context: &NodeContext, name: &str) -> ApiResult<()> {
+    let cluster = &context.cluster;
     errors::catch_up(cluster).await?;
     if name.parse().is_ok_and(|id| cluster.catalogue().was_removed(id)) {
         return Ok(());
     }
     let node = errors::node(cluster, Some(name))?;
-    let is_running = node == cluster.me.id || cluster.summary(node).await.is_ok();
-    let forget = plan::forget(node, name, is_running).map_err(Refusal::into_error)?;
-    errors::propose(cluster, forget).await.map(drop)
+    let is_running = is_running(cluster, node).await;
+    let step = plan::forget(&cluster.catalogue(), node, name, is_running);
+    apply(context, vec![step.map_err(Refusal::into_error)?]).await
 }
 
 /// Cordons, drains or uncordons a node, which is given by name or id.

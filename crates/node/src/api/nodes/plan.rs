@@ -2,7 +2,7 @@
 
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_cluster::{api::errors, restricted_processes::DOWN_AFTER_MS};
-use holdfast_meta::{Catalogue, Command};
+use holdfast_meta::{Catalogue, Command, Removal, WriteOff};
 use holdfast_trust::Right;
 use holdfast_types::NodeId;
 
@@ -13,6 +13,10 @@ pub(super) enum Step {
         node: NodeId,
         force: bool,
     },
+    /// Takes a lost node out of the catalogue, together with its volumes in the trash.
+    WriteOff(WriteOff),
+    /// Takes a departed node out of the catalogue. The leader then drops it from the group.
+    Forget(NodeId),
     RevokeToken(String),
     /// Also revokes all join tokens, with which the node could return.
     RevokeKey(NodeId),
@@ -72,46 +76,67 @@ pub(super) fn tokens_of_absent(catalogue: &Catalogue, name: &str) -> Vec<Step> {
     }
 }
 
+/// The node with this name or id, if its forced removal would purge volumes from the trash.
+pub(super) fn holder_of_trash(catalogue: &Catalogue, name: &str) -> Option<NodeId> {
+    listed(catalogue, name).filter(|it| catalogue.plan_write_off(*it, Removal::Forced).is_some())
+}
+
+fn listed(catalogue: &Catalogue, name: &str) -> Option<NodeId> {
+    catalogue.node_by_name(name).or_else(|| catalogue.node(name.parse().ok()?)).map(|it| it.id)
+}
+
 /// Removes the node with this name or id. `had_tokens` says whether [`tokens_of_absent`] found any.
+/// `down` is a node that has just failed to answer.
 pub(super) fn removal(
     catalogue: &Catalogue,
     me: NodeId,
     name: &str,
     force: bool,
     had_tokens: bool,
+    down: Option<NodeId>,
 ) -> Result<Vec<Step>, Refusal> {
     // A recovered catalogue may trust the key of a node that it does not list.
     let (trusted, id) = (catalogue.trust_store().nodes(), name.parse().ok());
-    let listed = catalogue.node_by_name(name).or_else(|| catalogue.node(id?)).map(|it| it.id);
-    let Some(node) = id.filter(|it| trusted.contains(it)).or(listed) else {
+    let Some(node) = id.filter(|it| trusted.contains(it)).or(listed(catalogue, name)) else {
         return had_tokens.then(Vec::new).ok_or_else(|| Refusal::NoNode(name.to_owned()));
     };
     // A compute node may already have the token for its conversion.
     let compute = catalogue.node(node).filter(|it| it.is_compute);
     let right = compute.map(|it| Right::Restricted(it.name.clone()));
     let mut tokens = right.map(|it| revocations(catalogue, &it)).unwrap_or_default();
-    let remove = Step::Remove { node, force };
+    // A node that is down may only be away, unless the operator says that it is lost.
+    let lost = down.filter(|it| force && *it == node);
+    let write_off = lost.and_then(|it| catalogue.plan_write_off(it, Removal::Forced));
+    // After a write-off, the removal is a repetition that waits for the metadata group.
+    let remove = write_off.map(Step::WriteOff).into_iter().chain([Step::Remove { node, force }]);
     if !trusted.contains(&node) {
         let propagate = catalogue.is_restricted(node).then_some(Step::Propagate);
-        return Ok([remove].into_iter().chain(propagate).collect());
+        return Ok(remove.chain(propagate).collect());
     }
     if node != me {
         // The other nodes would revoke the key only a moment after the answer.
-        return Ok(propagated([remove, Step::RevokeKey(node)].into_iter().chain(tokens).collect()));
+        return Ok(propagated(remove.chain([Step::RevokeKey(node)]).chain(tokens).collect()));
     }
     // This node can propose nothing after its removal, so it revokes the tokens first. A removal that
     // will be refused must not cost them.
     let is_possible = catalogue.storage_nodes().any(|it| it.id != node)
         && catalogue.clone().apply(&Command::RemoveNode { node, force }).is_ok();
     tokens.extend(revocations(catalogue, &Right::Join));
-    Ok(propagated(tokens).into_iter().filter(|_| is_possible).chain([remove]).collect())
+    Ok(propagated(tokens).into_iter().filter(|_| is_possible).chain(remove).collect())
 }
 
-pub(super) fn forget(node: NodeId, name: &str, is_running: bool) -> Result<Command, Refusal> {
-    match is_running {
-        true => Err(Refusal::Running(name.to_owned())),
-        false => Ok(Command::ForgetNode { node }),
+pub(super) fn forget(
+    catalogue: &Catalogue,
+    node: NodeId,
+    name: &str,
+    is_running: bool,
+) -> Result<Step, Refusal> {
+    if is_running {
+        return Err(Refusal::Running(name.to_owned()));
     }
+    Ok(catalogue
+        .plan_write_off(node, Removal::Forgotten)
+        .map_or(Step::Forget(node), Step::WriteOff))
 }
 
 /// The node that has the name under which a restricted node wants to join.
@@ -161,7 +186,7 @@ mod tests {
     #[test]
     fn the_join_tokens_are_revoked_before_a_removal_is_answered() {
         let (empty, in_use) = (secure(&[Command::DeleteVolume { volume: VOLUME }]), secure(&[]));
-        let steps = |catalogue, me| removal(catalogue, node(me), "n1", true, false).unwrap();
+        let steps = |catalogue, me| removal(catalogue, node(me), "n1", true, false, None).unwrap();
         let remove = || Step::Remove { node: node(1), force: true };
         assert_eq!(steps(&empty, 2), [remove(), Step::RevokeKey(node(1)), Step::Propagate]);
         assert_eq!(steps(&empty, 1), [Step::RevokeToken("j".into()), Step::Propagate, remove()]);
@@ -174,9 +199,9 @@ mod tests {
         let catalogue = secure(&[]);
         let revoked = [Step::RevokeToken("r".into()), Step::Propagate];
         assert_eq!(tokens_of_absent(&catalogue, "gone"), revoked);
-        assert_eq!(removal(&catalogue, node(1), "gone", false, true), Ok(Vec::new()));
+        assert_eq!(removal(&catalogue, node(1), "gone", false, true, None), Ok(Vec::new()));
         let unknown = Err(Refusal::NoNode("gone".into()));
-        assert_eq!(removal(&catalogue, node(1), "gone", false, false), unknown);
-        assert_eq!(forget(node(2), "n2", true), Err(Refusal::Running("n2".into())));
+        assert_eq!(removal(&catalogue, node(1), "gone", false, false, None), unknown);
+        assert_eq!(forget(&catalogue, node(2), "n2", true), Err(Refusal::Running("n2".into())));
     }
 }
