@@ -179,6 +179,7 @@ step_ephemeral() {
     volume=$(field pvc/ephemeral-data .spec.volumeName)
     remove pod/ephemeral
     eventually is_gone pvc/ephemeral-data "persistentvolume/$volume"
+    [[ $(deleted_volumes name) != *"$volume"* ]] || fail "the ephemeral volume is in the trash"
     remove storageclass/holdfast-test-ephemeral
 }
 

@@ -17,8 +17,11 @@ pub(crate) async fn run(args: &CsiArgs) -> Result<(), Failure> {
     }
     let shares =
         if args.shares { Some(holdfast_kubernetes::Shares::connect().await?) } else { None };
+    let claims =
+        if args.claims { Some(holdfast_kubernetes::ClaimReader::connect().await?) } else { None };
     let config = Config {
         shares,
+        claims,
         socket: args.endpoint.0.clone(),
         client: args.api.client().await?,
         controls: args.part != CsiPart::Node,

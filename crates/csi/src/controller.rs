@@ -15,6 +15,7 @@ mod publish;
 mod share;
 mod snapshot;
 mod source;
+mod trash;
 
 use crate::{
     Config,
@@ -29,13 +30,16 @@ use crate::{
 use holdfast_api::{
     client::{Client, ClientError},
     types::{
-        ChangeSettings, Expect, Reason, ResizeVolume, SetPlacement, SetReplicas, VolumePatch,
-        VolumePhase, VolumeStatus,
+        ChangeLabels, ChangeSettings, Expect, Reason, ResizeVolume, SetPlacement, SetReplicas,
+        VolumePatch, VolumePhase, VolumeStatus,
     },
 };
-use holdfast_kubernetes::Shares;
+use holdfast_kubernetes::{ClaimReader, Shares};
 use proto::validate_volume_capabilities_response::Confirmed;
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
 use tonic::{Request, Response, Status};
 
 /// The capabilities that the controller service advertises.
@@ -64,6 +68,7 @@ pub(crate) struct ControllerService {
     client: Client,
     gone_after: Duration,
     shares: Option<Shares>,
+    claims: Option<ClaimReader>,
     locks: VolumeLocks,
     /// Locks by snapshot or group name, so that creating one does not block calls on its volumes.
     snapshot_locks: VolumeLocks,
@@ -72,9 +77,9 @@ pub(crate) struct ControllerService {
 
 impl ControllerService {
     pub(crate) fn new(config: &Config) -> Self {
-        let Config { client, gone_after, shares, .. } = config.clone();
+        let Config { client, gone_after, shares, claims, .. } = config.clone();
         let (locks, snapshot_locks, capacity) = Default::default();
-        Self { client, gone_after, shares, locks, snapshot_locks, capacity }
+        Self { client, gone_after, shares, claims, locks, snapshot_locks, capacity }
     }
 
     /// Checks that this driver can provide a volume with this context in all of these modes.
@@ -134,12 +139,33 @@ impl ControllerService {
         self.client.expecting(Expect { if_id, ..Expect::default() })
     }
 
+    /// Adds labels to a volume, unless the cluster is too old to store labels.
+    async fn label(
+        &self,
+        volume: &VolumeStatus,
+        labels: BTreeMap<String, String>,
+    ) -> Result<(), Status> {
+        if labels.is_empty() {
+            return Ok(());
+        }
+        let labels = labels.into_iter().map(|(key, value)| (key, Some(value))).collect();
+        let change = ChangeLabels { labels };
+        match self.only(Some(volume.id.clone())).label_volume(&volume.name, &change).await {
+            Err(ClientError::Refused(old))
+                if matches!(old.reason, Reason::OldRelease | Reason::NoPath) =>
+            {
+                Ok(())
+            }
+            // Return a retryable code. After a final error, the provisioner would assume that no
+            // volume was created.
+            labelled => labelled.map_err(|error| Status::unavailable(error.to_string())),
+        }
+    }
+
     async fn delete(&self, volume_id: &str) -> Result<(), Status> {
-        // This avoids `find`, because the node's catalogue may not have the volume yet. Only a
-        // change consults the metadata group.
         let Some(volume) = VolumeHandle::parse(volume_id) else { return Ok(()) };
         let id = self.id_of(&volume).await?;
-        found(self.only(volume.id).delete_volume(&volume.name).await, Reason::NoVolume)?;
+        self.discard(volume_id, &volume).await?;
         let Some(id) = id else { return Ok(()) };
         self.delete_share(&id).await?;
         self.remove_scheduled(&volume.name, &id).await

@@ -16,7 +16,7 @@ const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
 /// The parameters that a class accepts. `MUTABLE` lists those that can be changed later.
 const KNOWN: &str = "replicas, minReplicas, tags, zones, local, blockSize, mkfsOptions, encryption, \
                      nfsOptions, snapshotSchedules, backupTarget, backupSchedules, protectionRetention, \
-                     maxIops, maxBandwidth, burstSeconds, weight, stripes, crossZoneReads, reserve";
+                     maxIops, maxBandwidth, burstSeconds, weight, stripes, crossZoneReads, reserve, trash";
 const MUTABLE: &str = "replicas, minReplicas, tags, zones, local, maxIops, maxBandwidth, burstSeconds, weight, \
      crossZoneReads, reserve";
 /// The parameter and volume context key that holds options for `mkfs`.
@@ -35,6 +35,10 @@ pub(crate) struct Parameters {
     pub(crate) encryption: Encryption,
     pub(crate) snapshot_schedules: Vec<SetSchedule>,
     pub(crate) backups: Option<BackupPolicy>,
+    /// Whether the volume is deleted for good, whatever the cluster's default is.
+    pub(crate) bypasses_trash: bool,
+    /// The namespace and the name of the volume's claim, if the provisioner passes them.
+    pub(crate) claim: Option<(String, String)>,
     /// The volume context, which the orchestrator stores and passes to nodes that stage the volume.
     pub(crate) context: HashMap<String, String>,
 }
@@ -46,11 +50,17 @@ impl Parameters {
         changeable: &HashMap<String, String>,
     ) -> Result<Self, Status> {
         longhorn::check(fixed)?;
-        let mut found = Self { backups: BackupPolicy::of(fixed)?, ..Self::default() };
+        let of_claim = |field: &str| fixed.get(&format!("{SIDECAR_PREFIX}pvc/{field}")).cloned();
+        let claim = of_claim("namespace").zip(of_claim("name"));
+        let mut found = Self { backups: BackupPolicy::of(fixed)?, claim, ..Self::default() };
         for (name, value) in fixed.iter().filter(|(name, _)| !name.starts_with(SIDECAR_PREFIX)) {
             match name.as_str() {
                 "stripes" => found.stripes = Some(number(name, value)?),
                 "blockSize" => found.block_bytes = Some(quantity(name, value, size::bytes)?),
+                // The chart's value and `volume delete` turn the trash off with `none`.
+                "trash" => {
+                    found.bypasses_trash = is_keyword(value, "none") || !switch(name, value)?
+                }
                 "snapshotSchedules" => {
                     found.snapshot_schedules =
                         schedules::parse(name, value, SNAPSHOT_PREFIX, SNAPSHOTS_MAX)?;
@@ -272,6 +282,7 @@ mod tests {
             ("maxBandwidth", " 100 MiB/s\n", "100Mi", "1Gbit", "not bits"),
             ("local", "True", "true", "maybe", "true or false"),
             ("reserve", "no\n", "false", "", "true or false"),
+            ("trash", "None\n", "false", "24h", "true or false"),
             ("zones", "Hard ", "hard", "strict", "soft or hard"),
             ("encryption", "LUKS\n", "luks", "", "luks or none"),
             ("backupTarget", " t\n", "t", "t u", "name"),

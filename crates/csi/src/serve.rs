@@ -39,6 +39,8 @@ pub struct Config {
     pub gone_after: Duration,
     /// Provides ReadWriteMany file systems, which are refused without it.
     pub shares: Option<holdfast_kubernetes::Shares>,
+    /// Reads the claims of volumes. Without it, ephemeral claims use the trash like all others.
+    pub claims: Option<holdfast_kubernetes::ClaimReader>,
 }
 
 /// Serves until `end` resolves, and lets the calls in progress finish.

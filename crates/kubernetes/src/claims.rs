@@ -5,7 +5,9 @@
 //! reports the pods of a lost node as gone.
 
 use crate::{
-    DRIVER, Error, persist,
+    DRIVER, Error,
+    claim_lifetime::{self, Lifetime},
+    persist,
     record::{self, Record},
     scheduling::{claim_name, is_finished, volumes},
     spread_groups::{self, Groups},
@@ -30,13 +32,9 @@ const BINDING_PAUSE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The volumes are listed again after this many rounds, in case someone else has changed a label.
 const ROUNDS_PER_LIST: usize = 20;
-const KEYS: [&str; 5] = [
-    "kubernetes-namespace",
-    "kubernetes-claim",
-    "kubernetes-pods",
-    record::LABEL,
-    succession::LABEL,
-];
+pub(crate) const NAMESPACE_LABEL: &str = "kubernetes-namespace";
+const KEYS: [&str; 5] =
+    [NAMESPACE_LABEL, "kubernetes-claim", "kubernetes-pods", record::LABEL, succession::LABEL];
 /// Further pods are only counted, so that the labels stay within their size limit.
 const PODS_BYTES_MAX: usize = 256;
 
@@ -126,6 +124,9 @@ async fn reconcile(
         };
         let users = pods_by_claim(&pods);
         let templates = spread_groups::templates(&pods);
+        let is_independent = |claim: &PersistentVolumeClaim| {
+            claim_lifetime::lifetime(claim, &pods) == Lifetime::Independent
+        };
         let objects = Api::<PersistentVolumeClaim>::namespaced(kube.clone(), namespace);
         let objects = objects.list(&cached).await?;
         let objects: BTreeMap<_, _> = objects
@@ -137,7 +138,10 @@ async fn reconcile(
             let object = objects.get(&volume.name_any()).filter(|it| it.name_any() == claim.name);
             let wish = object.map(|it| spread_groups::wish(it, &templates, pods.is_some()));
             wishes.extend(wish.map(|wish| (claim.handle, wish)));
-            let record = object.and_then(|it| Record::of(volume, it)?.to_label());
+            // An ephemeral claim ends with its pod, so no restore may create it.
+            let record = object
+                .filter(|it| is_independent(it))
+                .and_then(|it| Record::of(volume, it)?.to_label());
             let labels = [Some(namespace.into()), Some(claim.name.into()), pods, record, None];
             wanted.insert(claim.handle, labels);
         }

@@ -7,6 +7,7 @@
 //!   removes the nodes of deleted and reinstalled machines, and labels volumes with their claims
 //!   and pods.
 //! - [`Shares`] and [`serve_shares`]: export ReadWriteMany file systems over NFS.
+//! - [`ClaimReader`]: tells the CSI driver which claims are ephemeral, and whose volume it deletes.
 //! - [`Targets`]: adds the chart's backup targets from their Secrets.
 //! - [`Restore`]: restores the volumes of claims from a backup target.
 //! - [`Rebind`]: gives a rebuilt Kubernetes cluster the claims of the surviving volumes, and
@@ -19,6 +20,8 @@
 mod attachments;
 mod autoscaler;
 mod check;
+mod claim_lifetime;
+mod claim_reader;
 mod claims;
 mod events;
 mod failover;
@@ -51,6 +54,7 @@ mod watch_cache;
 
 pub use attachments::ATTACHMENT;
 pub use check::Check;
+pub use claim_reader::ClaimReader;
 pub use failover::{EvictionMethod, FailoverConfig};
 pub use fallback::{SlowDevice, report_fallback};
 pub use lost_devices::{LostMount, restart_pods};
@@ -59,7 +63,7 @@ pub use node_dir::NodeData;
 pub use pools::NodePool;
 pub use prepare::{Prepare, prepare};
 pub use rebind::{ExistingObjects, Rebind, RebindError, Rebound};
-pub use record::{recorded_attribute, recorded_claim};
+pub use record::{has_recorded_claim, last_claim, recorded_attribute};
 pub use restore::{Outcome, Restore, RestoredClaim};
 pub use restricted::request_token;
 pub use shares::{ShareRecord, Shares, agent::serve_shares, placement::SharePlacement};

@@ -211,7 +211,10 @@ impl Rebind {
         let usable =
             volumes.into_iter().filter(|it| it.phase == VolumePhase::Active && !it.backups.standby);
         let recorded = usable.map(|volume| {
-            let record = Record::from_labels(&volume.labels);
+            let record = match self.volume {
+                Some(_) => Record::last_from_labels(&volume.labels),
+                None => Record::from_labels(&volume.labels),
+            };
             (volume, record)
         });
         let is_selected = |(volume, record): &Recorded| {

@@ -14,6 +14,9 @@ use std::collections::BTreeMap;
 
 /// The key of the label.
 pub(crate) const LABEL: &str = "kubernetes-objects";
+/// The key of the label that a volume without [`LABEL`] gets at its deletion. Nothing shows that its
+/// claim was meant to last, so only a request that names the volume uses this record.
+pub(crate) const RELEASED_LABEL: &str = "kubernetes-released";
 /// The maximum size of a record. It leaves a quarter of a volume's label size limit for other
 /// labels.
 const BYTES_MAX: usize = 3072;
@@ -49,12 +52,11 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Returns `None` for the claim of an ephemeral volume, which ends with its pod, and for the
-    /// temporary claim of a migration.
+    /// Returns `None` for the temporary claim of a migration.
     pub(crate) fn of(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Self> {
         let is_temporary =
             claim.labels().get("app.kubernetes.io/name").is_some_and(|it| it == "holdfast-migrate");
-        if is_temporary || claim.owner_references().iter().any(|owner| owner.kind == "Pod") {
+        if is_temporary {
             return None;
         }
         let spec = volume.spec.clone()?;
@@ -86,6 +88,23 @@ impl Record {
         })
     }
 
+    /// Describes a PersistentVolume whose claim is gone, with a claim that would bind to it.
+    pub(crate) fn of_released(volume: &PersistentVolume) -> Option<Self> {
+        let spec = volume.spec.as_ref()?;
+        let former = spec.claim_ref.as_ref()?;
+        let claim = json!({
+            "metadata": {"namespace": former.namespace, "name": former.name},
+            "spec": {
+                "accessModes": spec.access_modes,
+                "volumeMode": spec.volume_mode,
+                "storageClassName": spec.storage_class_name,
+                "volumeAttributesClassName": spec.volume_attributes_class_name,
+                "resources": {"requests": spec.capacity},
+            },
+        });
+        Self::of(volume, &serde_json::from_value(claim).ok()?)
+    }
+
     pub(crate) fn is_of(&self, namespace: Option<&str>, claim: Option<&str>) -> bool {
         namespace == Some(&self.namespace) && claim == Some(&self.claim)
     }
@@ -102,6 +121,11 @@ impl Record {
 
     pub(crate) fn from_labels(labels: &BTreeMap<String, String>) -> Option<Self> {
         serde_json::from_str(labels.get(LABEL)?).ok()
+    }
+
+    /// Like [`Self::from_labels`], or else the record from the volume's deletion.
+    pub(crate) fn last_from_labels(labels: &BTreeMap<String, String>) -> Option<Self> {
+        Self::from_labels(labels).or_else(|| serde_json::from_str(labels.get(RELEASED_LABEL)?).ok())
     }
 
     /// The Namespace, the PersistentVolume and the claim for a restored volume. `pending` is a
@@ -174,10 +198,16 @@ pub fn recorded_attribute(labels: &BTreeMap<String, String>, key: &str) -> Optio
     Record::from_labels(labels)?.attributes.remove(key)
 }
 
-/// Returns `NAMESPACE/NAME` of the claim that a volume's labels record.
+/// Whether the volume has ever been seen with a claim that is not ephemeral.
 #[must_use]
-pub fn recorded_claim(labels: &BTreeMap<String, String>) -> Option<String> {
-    Record::from_labels(labels).map(|it| format!("{}/{}", it.namespace, it.claim))
+pub fn has_recorded_claim(labels: &BTreeMap<String, String>) -> bool {
+    labels.contains_key(LABEL)
+}
+
+/// Returns `NAMESPACE/NAME` of the last claim that a volume's labels record.
+#[must_use]
+pub fn last_claim(labels: &BTreeMap<String, String>) -> Option<String> {
+    Record::last_from_labels(labels).map(|it| format!("{}/{}", it.namespace, it.claim))
 }
 
 /// Parses a quantity in the API server's canonical form, if it is a whole number of bytes.
@@ -259,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn long_labels_are_dropped_and_ephemeral_claims_have_no_record() {
+    fn long_labels_are_dropped_and_temporary_claims_have_no_record() {
         let (volume, mut claim) = originals();
         claim.labels_mut().extend((0..50).map(|n| (n.to_string(), "x".repeat(63))));
         let label = Record::of(&volume, &claim).unwrap().to_label().unwrap();
@@ -267,8 +297,17 @@ mod tests {
         let mut temporary = claim.clone();
         temporary.labels_mut().insert("app.kubernetes.io/name".into(), "holdfast-migrate".into());
         assert_eq!(Record::of(&volume, &temporary), None);
-        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "job", "uid": "2"});
-        claim.owner_references_mut().push(from_value(owner).unwrap());
-        assert_eq!(Record::of(&volume, &claim), None);
+    }
+
+    #[test]
+    fn a_released_volume_gets_its_own_object_and_a_claim_that_fits() {
+        let record = Record::of_released(&originals().0).unwrap();
+        let ([_, volume, claim], [_, expected, original]) =
+            (record.objects("pvc-1.new", 2 << 30, None), restored(2 << 30, None));
+        assert_eq!(volume, expected);
+        for field in ["accessModes", "volumeMode", "storageClassName", "volumeName"] {
+            assert_eq!(claim["spec"][field], original["spec"][field]);
+        }
+        assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "2147483648");
     }
 }

@@ -31,6 +31,8 @@ spec:
           {{- include "holdfast.confined" (list . 0) | nindent 10 }}
           command: [holdfast, csi, --part=controller, --endpoint=/sockets/csi.sock, {{ include "holdfast.api" . }}]
           args: [--gone-after={{ .Values.controller.goneAfter }}, --token-file=/tokens/viewer{{ if include "holdfast.shares" . }}, --shares{{ end }}]
+          # An image of release 0.8 ignores this variable, but would refuse the flag --claims.
+          env: [{name: CSI_CLAIMS, value: "true"}]
           startupProbe:
             exec: {command: [holdfast, node, list, {{ include "holdfast.api" . }}]}
             periodSeconds: 3
@@ -106,6 +108,7 @@ spec:
             - --leader-election-retry-period=1s
             {{- if eq $name "provisioner" }}
             - --default-fstype=ext4
+            - --extra-create-metadata
             # With the default of 100, the creations of a burst of claims time out on a busy disk.
             - --worker-threads=16
             - --enable-capacity

@@ -67,7 +67,7 @@ metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
   - {apiGroups: [""], resources: [nodes], verbs: [patch]}
 {{- if $lost }}
   - {apiGroups: [""], resources: [nodes/status], verbs: [patch]}
-  - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
+  - {apiGroups: [""], resources: [pods], verbs: [get, list, delete]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [delete]}
 
 {{- include "holdfast.grant" (list . "controller" "kube-node-lease") }}

@@ -351,3 +351,55 @@ fn late_advice_neither_purges_a_later_deletion_nor_replaces_a_later_minimum() {
     rig.run(&advice());
     assert_eq!(rig.names(DELETED), [""; 0]);
 }
+
+#[test]
+fn status_names_the_trash_and_a_selector_purges_only_its_volumes() {
+    let rig = formed(nodes(1));
+    for (name, team) in [("a", "ci"), ("b", "ci"), ("c", "shop"), ("live", "ci")] {
+        rig.create_with_sevens(name, 1, &format!("--label team={team}"));
+    }
+    assert!(!rig.run("status").contains("trash"));
+    for name in ["a", "b", "c"] {
+        rig.trash(name, "1h");
+    }
+    let line = "The trash holds 3 volumes, with 3MiB on all disks";
+    WAIT.until(line, || rig.run("status").contains(line));
+
+    rig.try_run("volume purge --selector=").exits(2, "it is empty");
+    rig.try_run("volume purge a --dry-run").exits(2, "--dry-run");
+    rig.try_run("volume purge --selector team=ci,tier=gold").exits(0, "nothing to do");
+    assert_eq!(rig.names("volume purge --selector team=ci --dry-run"), ["a", "b"]);
+    assert_eq!(rig.names(DELETED), ["a", "b", "c"]);
+    assert_eq!(rig.names("volume purge --selector team=ci"), ["a", "b"]);
+    assert_eq!(rig.names(DELETED), ["c"]);
+    rig.check(0, "live", &vec![7; MIB]);
+}
+
+#[test]
+fn a_lost_node_leaves_with_the_trash_that_only_it_holds() {
+    let rig = formed(nodes(3));
+    let (lost, only_there) = (rig.name(2), "--replicas 1 --tags lost");
+    rig.run(&format!("node tag {lost} lost"));
+    rig.create_with_sevens("plain", 1, only_there);
+    rig.create_with_sevens("striped", 1, &format!("{only_there} --stripes 2"));
+    rig.create_with_sevens("spread", 1, "--replicas 3");
+    for name in ["plain", "striped", "spread"] {
+        rig.trash(name, "1h");
+    }
+    let (remove, all) = (format!("node remove {lost}"), ["plain", "striped", "spread"]);
+    let force = format!("{remove} --force");
+    rig.refuses(&force, "formerly plain");
+    rig.stop(2).unwrap();
+    rig.refuses(&remove, "formerly plain");
+    assert_eq!(rig.names(DELETED), all);
+
+    // The removal waits for the volume that can go on without the node, and purges nothing until then.
+    rig.run(&format!("node drain {lost} --no-wait"));
+    WAIT.until("the removal", || {
+        assert_eq!(rig.names(DELETED), all);
+        rig.try_run(&force).code == 0
+    });
+    assert_eq!(rig.names(DELETED), ["spread"]);
+    rig.await_event("volume plain: purged from the trash because the lost node");
+    rig.undelete_sevens("spread", 1);
+}

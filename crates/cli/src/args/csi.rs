@@ -40,6 +40,10 @@ pub(crate) struct CsiArgs {
     /// the Kubernetes API.
     #[arg(long)]
     pub(crate) shares: bool,
+    /// Read each volume's claim, so that generic ephemeral volumes bypass the trash. Needs access to
+    /// the Kubernetes API, and the provisioner's --extra-create-metadata.
+    #[arg(long, env = "CSI_CLAIMS")]
+    pub(crate) claims: bool,
     /// The name of this machine's node, so that the driver can register before that node has
     /// started [default: the name that the node reports]
     #[arg(long, value_name = "NAME")]

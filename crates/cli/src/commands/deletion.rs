@@ -1,5 +1,7 @@
 //! `holdfast volume delete`, `undelete`, `purge`, `list --deleted`, `lock` and `unlock`.
 
+mod purge;
+
 use super::{duration, nothing_to_do, show, unless_gone, volume::changed};
 use crate::{
     args::{ApiArgs, CallArgs, ExpectArgs, time, values::trash_time},
@@ -11,15 +13,13 @@ use clap::{Args, Subcommand};
 use holdfast_api::{
     client::ClientError,
     types::{
-        DeletedVolume, Expect, ProtectionState, PurgeVolume, Reason, SetDeletionProtection,
-        TrashVolume, UndeleteVolume,
+        DeletedVolume, Expect, ProtectionState, Reason, SetDeletionProtection, TrashVolume,
+        UndeleteVolume,
     },
 };
 use holdfast_meta::VolumeName;
 use holdfast_types::{VolumeId, advice};
-
-/// The protocol of the first release that checks the precondition of a purge.
-const STAY_PROTOCOL: u16 = 9;
+use purge::PurgeArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeletionCommand {
@@ -55,18 +55,10 @@ pub(crate) enum DeletionCommand {
         #[command(flatten)]
         call: CallArgs,
     },
-    /// Delete a volume that is in the trash for good.
+    /// Delete volumes that are in the trash for good, without asking for confirmation.
     ///
-    /// The volume's snapshots, clones and backups stay.
-    Purge {
-        /// Name or id of the deleted volume, as `holdfast volume list --deleted` prints it.
-        name: VolumeName,
-        /// Require this stay in the trash, which rules out a later deletion of the same volume
-        #[arg(long, value_name = "N")]
-        if_stay: Option<u32>,
-        #[command(flatten)]
-        api: ApiArgs,
-    },
+    /// The volumes' snapshots, clones and backups stay.
+    Purge(PurgeArgs),
     /// Turn on deletion protection: the cluster refuses to delete the volume.
     ///
     /// The volume can still be written and reverted, and its snapshots can be deleted.
@@ -98,15 +90,7 @@ pub(super) async fn run(command: &DeletionCommand) -> Result<(), Failure> {
             let undeleted = call.client().await?.undelete_volume(name.as_str(), &wanted).await;
             changed(undeleted.map_err(needs_trash)?, call.output)
         }
-        DeletionCommand::Purge { name, if_stay, api } => {
-            let (client, wanted) = (api.client().await?, PurgeVolume { if_stay: *if_stay });
-            if if_stay.is_some() && client.version().await?.protocol < STAY_PROTOCOL {
-                let message = "this node's release would ignore --if-stay; ask an upgraded node";
-                return Err(message.into());
-            }
-            let purged = client.purge_deleted_volume(name.as_str(), wanted).await;
-            unless_gone(purged.map_err(needs_trash), &[Reason::NoVolume]).map(drop)
-        }
+        DeletionCommand::Purge(args) => purge::run(args).await,
         DeletionCommand::Lock(args) | DeletionCommand::Unlock(args) => {
             let enabled = matches!(command, DeletionCommand::Lock(_));
             let (name, set) = (args.name.as_str(), SetDeletionProtection { enabled });
@@ -241,7 +225,7 @@ fn table(deleted: &[DeletedVolume]) -> String {
         .text("DELETED", |it| or_blank(it.deleted_ms.map(time::show)))
         .text("EXPIRES", |it| it.expires_ms.map_or_else(|| "held".to_owned(), time::show))
         .text("ID", |it| &it.id)
-        .text("CLAIM", |it| or_blank(holdfast_kubernetes::recorded_claim(&it.labels)))
+        .text("CLAIM", |it| or_blank(holdfast_kubernetes::last_claim(&it.labels)))
         .unless_empty()
         .text("REPLICAS", |it| or_blank(it.replicas))
         .unless_empty()

@@ -6,9 +6,9 @@ use super::{
 use crate::{args::CallArgs, failure::Failure};
 use holdfast_api::types::{
     Cause, Condition, ConditionSource, DiskFullness, HealthState, Status, SubjectKind, Transfer,
-    VolumePhase, VolumeState,
+    VolumePhase, VolumeState, VolumeStatus,
 };
-use holdfast_types::text::printable;
+use holdfast_types::{size, text::printable};
 use std::collections::BTreeSet;
 
 /// The most names that the verdict lists for one kind of problem.
@@ -78,7 +78,24 @@ fn table(status: &Status, transfers: &[Transfer]) -> String {
         let cause = "at the last start, its write-ahead log may have lost acknowledged writes";
         out += &format!("{} on {}: SUSPECT: {cause}\n", printable(&disk.path), disk.node);
     }
-    format!("{out}\n{}", volumes(&status.volumes, transfers, false))
+    out += &format!("\n{}", volumes(&status.volumes, transfers, false));
+    out.extend(trash(&status.internal_volumes));
+    out
+}
+
+/// Says how many of the `internal` volumes are in the trash, and what their replicas hold.
+fn trash(internal: &[VolumeStatus]) -> Option<String> {
+    let is_deleted = |it: &&VolumeStatus| matches!(it.state, VolumeState::InTrash(_));
+    let deleted = Vec::from_iter(internal.iter().filter(is_deleted));
+    let used = || deleted.iter().flat_map(|it| &it.replicas).map(|it| it.used_bytes);
+    let bound = if used().all(|it| it.is_some()) { "" } else { "at least " };
+    (!deleted.is_empty()).then(|| {
+        format!(
+            "\nThe trash holds {}, with {bound}{} on all disks; see `holdfast volume list --deleted`.\n",
+            counted(deleted.len() as u64, "volume"),
+            size::show(used().flatten().sum::<u64>())
+        )
+    })
 }
 
 /// Its first line says that the cluster is healthy, or what is wrong with it.

@@ -154,6 +154,7 @@ impl ControllerService {
         if asked.parameters.encryption == Encryption::Luks {
             self.mark_luks(&volume).await?;
         }
+        self.mark_bypass(&volume, &asked.parameters).await?;
         for schedule in &asked.parameters.snapshot_schedules {
             // Return a retryable code. After a final error, the provisioner would assume that no
             // volume was created.

@@ -10,10 +10,7 @@ use crate::{
     proto::{self, BlockMetadata, BlockMetadataType, snapshot_metadata_server::SnapshotMetadata},
     status::of_api,
 };
-use holdfast_api::{
-    client::ClientError,
-    types::{ByteRange, ChangeLabels, DiffQuery, Reason, SnapshotStatus, VolumeStatus},
-};
+use holdfast_api::types::{ByteRange, DiffQuery, SnapshotStatus, VolumeStatus};
 use holdfast_kubernetes::recorded_attribute;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,19 +26,9 @@ const LUKS_LABEL: &str = "csi.holdfast.internal/luks";
 type Messages<T> = ReceiverStream<Result<T, Status>>;
 
 impl ControllerService {
-    /// Labels a new LUKS volume, unless the cluster is too old to store labels.
+    /// Labels a new LUKS volume.
     pub(super) async fn mark_luks(&self, volume: &VolumeStatus) -> Result<(), Status> {
-        let change = ChangeLabels { labels: [(LUKS_LABEL.into(), Some("true".into()))].into() };
-        match self.only(Some(volume.id.clone())).label_volume(&volume.name, &change).await {
-            Err(ClientError::Refused(old))
-                if matches!(old.reason, Reason::OldRelease | Reason::NoPath) =>
-            {
-                Ok(())
-            }
-            // Return a retryable code. After a final error, the provisioner would assume that no
-            // volume was created.
-            labelled => labelled.map_err(|error| Status::unavailable(error.to_string())),
-        }
+        self.label(volume, [(LUKS_LABEL.into(), "true".into())].into()).await
     }
 
     /// Finds a snapshot, and refuses it if its volume uses LUKS.

@@ -1,6 +1,7 @@
 //! Takes the volumes of deleted claims out of the trash, and describes their objects.
 
 use super::{ExistingObjects, Planned, Rebind, RebindError, Rebound, is_in, plan, subject};
+use crate::record::{Record, has_recorded_claim};
 use holdfast_api::{
     client::{Client, ClientError},
     types::{DeletedVolume, UndeleteVolume, VolumePhase, VolumeStatus},
@@ -23,6 +24,7 @@ impl Rebind {
         let live =
             volumes.iter().filter(|it| it.phase == VolumePhase::Active && !is_in(&trash, it));
         let mut names: BTreeSet<_> = live.map(|it| it.name.clone()).collect();
+        self.passed_over(&trash).iter().for_each(|it| warn(it));
         let mut all = Vec::new();
         for ((volume, record), mut outcome) in self.plan_undelete(volumes, &trash, existing) {
             let leaves_trash =
@@ -38,6 +40,23 @@ impl Rebind {
             all.push((subject(&volume, record.as_ref()), outcome));
         }
         Ok(all)
+    }
+
+    /// A notice about the volumes of matching claims that return only if the request names them.
+    fn passed_over(&self, trash: &[DeletedVolume]) -> Option<String> {
+        let unrecorded = trash.iter().filter(|it| !has_recorded_claim(&it.labels));
+        let released = unrecorded.filter_map(|it| Record::last_from_labels(&it.labels));
+        let is_selected = |it: &Record| {
+            self.namespace.as_ref().is_none_or(|name| *name == it.namespace)
+                && self.claim.as_ref().is_none_or(|name| *name == it.claim)
+        };
+        let count = released.filter(is_selected).count();
+        (count > 0 && self.volume.is_none()).then(|| {
+            format!(
+                "the volumes of ephemeral or short-lived claims stay in the trash unless --volume \
+                 names one; `kubectl holdfast volume list --deleted` shows {count} of this selection"
+            )
+        })
     }
 
     /// Live volumes count too, because the policy Retain or an interrupted run leaves them without
