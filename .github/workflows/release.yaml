@@ -39,7 +39,7 @@ jobs:
       - name: Install the tools
         run: |
           apt-get update -q
-          apt-get install -qy --no-install-recommends gh jq skopeo gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
+          apt-get install -qy --no-install-recommends gh jq rpm skopeo gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
           rustup toolchain install
           rustup target add aarch64-unknown-linux-gnu
           cargo install --locked --no-default-features --version 3.8.0 cargo-deb
