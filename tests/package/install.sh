@@ -11,9 +11,12 @@ setting() { sed -n "s/^$1=//p" $unit; }
 
 # Starts the node with the unit's user, capabilities and command, but without systemd.
 start() {
-    local user capabilities command
+    local user name capabilities=-all command
     user=$(setting User)
-    capabilities=-all$(setting CapabilityBoundingSet | sed -E 's/ ?CAP_(\w+)/,+\L\1/g')
+    # A container may lack some of the capabilities, and cannot pass those on.
+    for name in $(setting CapabilityBoundingSet | sed -E 's/CAP_(\w+)/\L\1/g'); do
+        if says "^Capability bounding set:.*\b$name\b" setpriv --dump; then capabilities+=,+$name; fi
+    done
     read -ra command <<<"$(setting ExecStart)"
     install -d -o "$user" -g "$user" -m "$(setting StateDirectoryMode)" "/var/lib/$(setting StateDirectory)"
     setpriv --reuid "$user" --regid "$user" --init-groups --no-new-privs --bounding-set "$capabilities" \
