@@ -121,6 +121,20 @@ const KINDS: &[Kind] = &[
         ],
     },
     Kind {
+        names: &["LABELS"],
+        same: &[
+            "env=prod,team=big data",
+            "team = big data, env = prod,",
+            "env==prod; team==big data",
+        ],
+        refused: &[
+            ("", "empty"),
+            (",", "no label"),
+            ("db", "is not KEY=VALUE"),
+            ("a!=b", "not supported"),
+        ],
+    },
+    Kind {
         names: &["KEY=VALUE", "LABEL"],
         same: &["note=a b", "note = a b"],
         refused: &[("tier:gold", "no ="), ("=gold", "key is empty")],
@@ -206,6 +220,7 @@ fn read(arg: &Arg, text: &str) -> Result<String, String> {
     format_as!(Duration, DurationArg, IoTimeout, jiff::civil::Time);
     format_as!((String, String), holdfast_values::label::Change => clean, RequiredTags, TagList);
     format_as!(holdfast_meta::Tag, holdfast_meta::VolumeName, super::DataSource);
+    format_as!(holdfast_values::selector::Selector);
     format_as!(IpAddr, IpNet, SocketAddr, Listen);
     panic!("add the type of {} here", arg.get_id())
 }

@@ -22,6 +22,7 @@ pub(crate) mod settings;
 mod snapshots;
 mod unconfirmed;
 mod usage;
+mod write_off;
 
 use super::*;
 use crate::Access;

@@ -121,3 +121,21 @@ async fn purge_each(
     }
     (purged, outcome)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_selector_needs_all_its_labels_and_leaves_held_volumes() {
+        let volume = |labels, expires_ms| DeletedVolume {
+            labels: selector::parse(labels).unwrap(),
+            expires_ms,
+            ..DeletedVolume::default()
+        };
+        let (full, held) = (volume("a=1,b=2,c=3", Some(1)), volume("a=1,b=2", None));
+        let trash =
+            vec![volume("a=1", Some(1)), full.clone(), held.clone(), volume("a=1,b=3", None)];
+        assert_eq!(select(trash, &selector::parse("a=1,b=2").unwrap()), (vec![full], vec![held]));
+    }
+}

@@ -3,7 +3,8 @@
 
 use super::*;
 use crate::{
-    Creation, Incarnation, LabelReport, PartRef, ReplicaLabel, Tags, TrashChange, VolumeSource,
+    Creation, Incarnation, LabelReport, PartRef, Removal, ReplicaLabel, Tags, TrashChange,
+    VolumeSource,
 };
 use holdfast_types::reservations::{InitiatorNexus, ReservationChange};
 use rand::{Rng, SeedableRng, seq::IteratorRandom};
@@ -64,6 +65,13 @@ impl RandomCommands {
             3 => TrashChange::SetDefault(60),
             _ => TrashChange::Put { volume: any.volume(), now_s: rng.random(), keep_s: 60 },
         })
+    }
+
+    /// The write-off of a node that holds a replica in the trash, if it needs one.
+    pub(crate) fn next_write_off(&mut self, catalogue: &Catalogue) -> Option<crate::WriteOff> {
+        let node = catalogue.trash().flat_map(Volume::copies).choose(&mut self.0)?.node;
+        let removal = if self.0.random() { Removal::Forced } else { Removal::Forgotten };
+        catalogue.plan_write_off(node, removal)
     }
 
     /// A command of any kind that changes nodes, disks or volumes, at any feature level.

@@ -53,6 +53,28 @@ fn the_data_and_the_key_stay_until_the_purge() {
 }
 
 #[test]
+fn a_write_off_takes_the_snapshots_of_a_class_but_not_those_of_a_user() {
+    let schedule = Some("csi-class-hourly".parse().unwrap());
+    for (label, is_lost) in [(SnapshotLabel { schedule, ..named("a") }, true), (named("a"), false)]
+    {
+        let (mut catalogue, volume) = (sample(), VolumeId::from_u128(2));
+        catalogue.apply(&Command::RaiseFeatureLevel { level: crate::FeatureLevel::V9 }).unwrap();
+        add_other_volume(&mut catalogue, "other");
+        apply(&mut catalogue, begin(1, label, &[2]));
+        apply(&mut catalogue, SnapshotChange::Finish(vec![(id(1), Lsn::new(1))]));
+        catalogue
+            .apply(&Command::Trash(TrashChange::Put { volume, now_s: 0, keep_s: 60 }))
+            .unwrap();
+        let (node, removal) = (node_id(4), crate::Removal::Forced);
+        assert_eq!(catalogue.plan_write_off(node, removal).is_some(), is_lost);
+        let write_off = crate::WriteOff { node, removal, stays: vec![(volume, 1)] };
+        assert_eq!(catalogue.apply(&write_off.into()).is_ok(), is_lost);
+        assert_eq!(catalogue.snapshot(id(1)).is_none(), is_lost);
+        assert_eq!(catalogue.trash().next().is_none(), is_lost);
+    }
+}
+
+#[test]
 fn a_new_name_covers_a_running_backup_and_takes_no_other_snapshot_s_name() {
     let mut catalogue = backups::with_target();
     backups::begin_backup(&mut catalogue, 1, true);
