@@ -7,6 +7,7 @@ mod clients;
 mod cluster;
 mod crash;
 mod device;
+mod dialling;
 mod disks;
 mod iscsi;
 mod nvme;

@@ -13,6 +13,7 @@ use crate::{
     types::{Changed, ErrorBody, ErrorCode, Expect, GrantStatus, ReleaseVolume},
 };
 use exchange::exchange;
+use holdfast_dial::{DialError, Limits, Step};
 use holdfast_io::net::{Address, Stream, tls};
 use holdfast_trust::{KeyPossessionVerifier, SERVER_NAME, Token, check_issuer, now_s};
 use hyper::{Response, body::Bytes};
@@ -25,7 +26,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::timeout;
 
 /// The timeout for connecting, and for the TLS handshake. Nodes are on a local network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -78,11 +79,13 @@ impl FromStr for ApiEndpoint {
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The connection failed.
-    #[error("no node answers at {target} ({source}); is `holdfast` running there?")]
+    #[error("no node answers at {target} ({source}); {}", hint(*.step))]
     NotRunning {
         /// The node's address.
         target: ApiEndpoint,
-        /// The operating system's error.
+        /// The step that failed.
+        step: Step,
+        /// The error of that step.
         source: io::Error,
     },
     /// The response timed out or could not be parsed.
@@ -96,6 +99,13 @@ pub enum ClientError {
     /// The node responded with an error.
     #[error(transparent)]
     Refused(ErrorBody),
+}
+
+fn hint(step: Step) -> &'static str {
+    match step {
+        Step::Lookup => "the lookup failed, so check the host name and this machine's name servers",
+        _ => "is `holdfast` running there?",
+    }
 }
 
 /// A client of one node. Each request uses a new connection.
@@ -212,24 +222,21 @@ impl Client {
     }
 
     async fn connect(&self) -> Result<Stream, ClientError> {
-        let not_running = |source| ClientError::NotRunning { target: self.target.clone(), source };
-        // The lookup has its own deadline.
-        let resolved = match &self.target {
-            ApiEndpoint::Unix(_) => Vec::new(),
+        let failed =
+            |step, source| ClientError::NotRunning { target: self.target.clone(), step, source };
+        let connected = match &self.target {
+            ApiEndpoint::Unix(path) => {
+                let address = Address::Unix(path.clone());
+                let connected = timeout(CONNECT_TIMEOUT, Stream::connect(&address)).await;
+                connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+            }
             ApiEndpoint::Tcp(address) => {
-                holdfast_io::net::names::resolve(address).await.map_err(not_running)?
+                let limits = Limits::connecting_within(CONNECT_TIMEOUT);
+                let dialled = holdfast_dial::connect(address, limits).await;
+                Stream::tcp(dialled.map_err(|DialError { step, cause, .. }| failed(step, cause))?)
             }
         };
-        let connect = async {
-            match &self.target {
-                ApiEndpoint::Unix(path) => Stream::connect(&Address::Unix(path.clone())).await,
-                ApiEndpoint::Tcp(_) => {
-                    TcpStream::connect(&resolved[..]).await.and_then(Stream::tcp)
-                }
-            }
-        };
-        let connected = timeout(CONNECT_TIMEOUT, connect).await;
-        connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(not_running)
+        connected.map_err(|source| failed(Step::Connect, source))
     }
 }
 

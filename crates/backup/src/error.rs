@@ -75,10 +75,8 @@ pub enum Error {
          and run `holdfast backup collect --grace 0s`"
     )]
     Full(String, String),
-    /// A request failed, and may succeed when it is repeated.
-    #[error(
-        "cannot access {0}: {1}; check that the store is running and reachable from every node"
-    )]
+    /// A request failed, and may succeed when it is repeated. The second text ends with the remedy.
+    #[error("cannot access {0}: {1}")]
     Unreachable(String, String),
     /// The target cannot be used as it is configured.
     #[error("{0}")]
@@ -108,6 +106,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// Describes a failed request whose cause suggests no particular remedy.
+    pub(crate) fn unreachable(object: String, cause: String) -> Self {
+        let remedy = "check that the store is running and reachable from every node";
+        Self::Unreachable(object, format!("{cause}; {remedy}"))
+    }
+
     /// Whether the fault lies in the stored object and not in the request, so that a retry cannot
     /// help.
     #[must_use]

@@ -177,7 +177,7 @@ impl Repository {
             }
         }
         let cause = "other writers keep changing it, or its listing is stale".to_owned();
-        Err(Error::Unreachable(self.directory("roots"), cause))
+        Err(Error::unreachable(self.directory("roots"), cause))
     }
 
     /// Changes the volume's settings, unless the repository is not `owner`'s.

@@ -3,6 +3,7 @@
 mod adapter;
 mod location;
 mod s3_locks;
+mod transport;
 
 pub use location::{Credentials, Location};
 
@@ -84,6 +85,8 @@ pub enum StoreError {
     Refused(String),
     /// The store does not implement the request, or one of its headers.
     Unsupported(String),
+    /// No connection could be opened. The text states the failed step and the remedy.
+    Unconnected(String),
     /// Any other failure.
     Failed(String),
 }

@@ -205,7 +205,7 @@ impl Target {
                 self.suspect(name);
                 Error::Missing(object)
             }
-            StoreError::Exists => Error::Unreachable(object, "a concurrent write conflicts".into()),
+            StoreError::Exists => Error::unreachable(object, "a concurrent write conflicts".into()),
             StoreError::Denied(cause) => Error::Denied(object, cause),
             StoreError::Full(cause) => Error::Full(object, cause),
             StoreError::Refused(why) => Error::Unusable(why),
@@ -214,9 +214,10 @@ impl Target {
                  able to replace and delete its objects; use a bucket with versioning or soft \
                  delete instead"
             )),
+            StoreError::Unconnected(text) => Error::Unreachable(object, text),
             StoreError::Failed(cause)
             | StoreError::Unsupported(cause)
-            | StoreError::Unreadable(cause) => Error::Unreachable(object, cause),
+            | StoreError::Unreadable(cause) => Error::unreachable(object, cause),
         }
     }
 
@@ -225,7 +226,7 @@ impl Target {
     fn failed_write(&self, name: &str, error: StoreError) -> Error {
         match error {
             StoreError::NotFound => {
-                Error::Unreachable(self.url_of(name), "the bucket does not exist".to_owned())
+                Error::unreachable(self.url_of(name), "the bucket does not exist".to_owned())
             }
             error => self.failed(name, error),
         }

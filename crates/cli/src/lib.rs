@@ -76,6 +76,7 @@ const DAEMON_CRATES: [&str; 7] =
 /// Runs the command that the process's arguments name.
 pub fn main() -> ExitCode {
     panics_end_the_process();
+    holdfast_io::nss::confine();
     if let Err(error) = holdfast_io::limits::forbid_core_files() {
         print::remark(&format!(
             "cannot disable core dumps, which may contain keys, tokens and data: {error}"

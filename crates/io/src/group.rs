@@ -1,7 +1,12 @@
 //! Looks up Unix groups by name.
 #![allow(unsafe_code)]
 
-use std::{ffi::CString, io, mem::MaybeUninit, ptr};
+use std::{
+    ffi::{CStr, CString},
+    io,
+    mem::MaybeUninit,
+    ptr,
+};
 
 /// The initial buffer size for `getgrnam_r`, which is doubled until the entry fits.
 const ENTRY_BYTES: usize = 4096;
@@ -9,7 +14,8 @@ const ENTRY_BYTES: usize = 4096;
 const ENTRY_BYTES_MAX: usize = 16 << 20;
 
 /// Returns the id of the group `name`, or `None` if there is no such group. A numeric `name` is
-/// taken as the id.
+/// taken as the id. A group that `/etc/group` lacks may come from a module such as `sss`, for which
+/// this function waits.
 ///
 /// # Errors
 /// The group database could not be queried.
@@ -17,7 +23,16 @@ pub fn group_id(name: &str) -> io::Result<Option<u32>> {
     if let Ok(number) = name.parse() {
         return Ok(Some(number));
     }
-    let Ok(name) = CString::new(name) else { return Ok(None) };
+    let Ok(terminated) = CString::new(name) else { return Ok(None) };
+    if let Some(id) = in_process(&terminated)? {
+        return Ok(Some(id));
+    }
+    let entry = holdfast_dial::getent::query("group", name)?;
+    Ok(entry.split(':').nth(2).and_then(|id| id.parse().ok()))
+}
+
+/// Asks only `/etc/group`, once [`crate::nss::confine`] has run.
+fn in_process(name: &CStr) -> io::Result<Option<u32>> {
     let mut buffer = vec![0; ENTRY_BYTES];
     loop {
         let mut group = MaybeUninit::<libc::group>::uninit();

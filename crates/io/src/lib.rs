@@ -21,12 +21,12 @@ pub mod mountinfo;
 pub mod net;
 pub mod netlink;
 pub mod netns;
+pub mod nss;
 pub mod output;
 pub mod reclaim;
 pub mod signature;
 pub mod text;
 pub mod ublk;
-pub mod waits;
 mod watch;
 
 pub use buf::{ArenaId, Buf, BufMut, BufPool, Parcel, PoolStats};
@@ -41,4 +41,5 @@ pub use disk::{
 };
 pub use fault::{FAULTS_ENV, FaultConfig, FaultDisk};
 pub use group::group_id;
+pub use holdfast_waits as waits;
 pub use watch::watch;

@@ -6,17 +6,16 @@
 
 mod address;
 mod listener;
-pub mod names;
 mod outbox;
 mod segments;
 mod shutdown;
 mod silence;
-mod staggered;
 mod stream;
 pub mod tls;
 mod writable;
 
 pub use address::{Address, BadAddress};
+pub use holdfast_dial::names;
 pub use listener::Listener;
 pub use outbox::{Outbox, WriteSlices};
 pub use segments::Segments;

@@ -15,7 +15,7 @@ use crate::wrapped::WrappedKey;
 use crate::{KEY_BYTES, SecretKey};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use error::VaultError;
-use reqwest::StatusCode;
+use hyper::StatusCode;
 use serde::Deserialize;
 use std::path::Path;
 use zeroize::Zeroizing;

@@ -50,7 +50,7 @@ pub async fn report_fallback(
     node: &str,
     devices: fn() -> Vec<SlowDevice>,
 ) -> Result<Infallible, Error> {
-    let kube = kube::Client::try_default().await?;
+    let kube = holdfast_kubeclient::connect().await?;
     tokio::select! {
         never = mark_node(&kube, node, devices) => Ok(never),
         never = tell_claims(&kube, node, devices) => Ok(never),

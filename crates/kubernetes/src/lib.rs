@@ -134,7 +134,7 @@ pub async fn control(
     trash: TrashDefault,
     grants_restricted: bool,
 ) -> Result<Infallible, Error> {
-    let kube = kube::Client::try_default().await?;
+    let kube = holdfast_kubeclient::connect().await?;
     tokio::select! {
         Some(never) = async { Some(lost?.run(&kube).await) } => Ok(never),
         Some(never) = async { Some(machines?.run(&kube).await) } => Ok(never),

@@ -42,7 +42,7 @@ pub async fn restart_pods(
     pod_logs: Option<&Path>,
     lost: impl Fn() -> BTreeSet<LostMount>,
 ) -> Result<Infallible, Error> {
-    let kube = Client::try_default().await?;
+    let kube = holdfast_kubeclient::connect().await?;
     let on_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
     let mut handled = BTreeSet::new();
     loop {

@@ -117,7 +117,7 @@ pub async fn prepare(
     asked: &Prepare,
     inspect: fn(&Path) -> Result<NodeData, String>,
 ) -> Result<String, Error> {
-    let kube = Client::try_default().await?;
+    let kube = holdfast_kubeclient::connect().await?;
     loop {
         if let Some(settings) = settings(name, asked, inspect, &kube).await? {
             // Strings and arrays of strings have the same syntax in TOML and JSON.

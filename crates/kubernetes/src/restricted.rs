@@ -45,7 +45,7 @@ async fn publish(maps: &Api<ConfigMap>, key: &str, value: &str) -> Result<(), Er
 /// # Errors
 /// There is no Kubernetes configuration, or the token cannot be made or written.
 pub async fn request_token(machine: &str, file: &Path, has_joined: bool) -> Result<(), Error> {
-    let maps = Api::<ConfigMap>::default_namespaced(kube::Client::try_default().await?);
+    let maps = Api::<ConfigMap>::default_namespaced(holdfast_kubeclient::connect().await?);
     let waiting = || {
         let cause =
             "waiting for holdfast-controller, which needs a secure cluster at feature level 8";

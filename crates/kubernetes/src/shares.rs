@@ -78,10 +78,9 @@ impl Shares {
     /// # Errors
     /// There is no Kubernetes configuration.
     pub async fn connect() -> Result<Self, Error> {
-        let config = kube::Config::infer().await;
-        let mut config = config.map_err(|error| Error::Other(error.to_string()))?;
+        let mut config = holdfast_kubeclient::infer().await?;
         (config.connect_timeout, config.read_timeout) = (Some(REQUEST_MAX), Some(REQUEST_MAX));
-        Ok(Self::new(&config.try_into()?))
+        Ok(Self::new(&holdfast_kubeclient::client(config).await?))
     }
 
     fn new(kube: &kube::Client) -> Self {

@@ -44,7 +44,7 @@ impl TokenStore {
     /// # Errors
     /// No Kubernetes configuration is available.
     pub async fn maintain(&self, client: &Client) -> Result<Infallible, Error> {
-        let secrets = Api::default_namespaced(kube::Client::try_default().await?);
+        let secrets = Api::default_namespaced(holdfast_kubeclient::connect().await?);
         loop {
             let before = token_names(client).await;
             persist(RETRY, async || self.renew(&secrets, client).await).await;

@@ -43,32 +43,25 @@ impl Kubectl {
 
     async fn client(&self) -> Result<Client> {
         let mut config = match self.context {
-            None => Config::infer().await.map_err(unusable)?,
+            None => holdfast_kubeclient::infer().await.map_err(unusable)?,
             Some(_) => {
                 // Only kubectl knows its files, because distributions wrap it. It does not resolve the
                 // relative paths of plugins and tokens for display, so the files are read too.
                 let options =
                     KubeConfigOptions { context: self.context.clone(), ..Default::default() };
                 let shown = self.view(&["--minify", "--flatten", "--raw"]).await?;
+                let clusters = shown.clusters.clone();
                 let shown =
                     Config::from_custom_kubeconfig(shown, &options).await.map_err(unusable)?;
                 let read = Config::from_kubeconfig(&options).await.ok();
-                read.filter(|it| it.cluster_url == shown.cluster_url).unwrap_or(shown)
+                let config = read.filter(|it| it.cluster_url == shown.cluster_url).unwrap_or(shown);
+                holdfast_kubeclient::with_proxy_of_kubectl(config, &clusters)
             }
         };
         if let Some(namespace) = &self.namespace {
             config.default_namespace.clone_from(namespace);
         }
-        if config.proxy_url.is_some() && is_loopback(&config) && !self.names_proxy().await? {
-            // kubectl does not apply HTTPS_PROXY to this machine.
-            config.proxy_url = None;
-        }
-        Ok(Client::try_from(config)?)
-    }
-
-    async fn names_proxy(&self) -> Result<bool> {
-        let clusters = self.view(&["--minify"]).await?.clusters;
-        Ok(clusters.iter().filter_map(|it| it.cluster.as_ref()).any(|it| it.proxy_url.is_some()))
+        holdfast_kubeclient::client(config).await.map_err(unusable)
     }
 
     async fn view(&self, options: &[&str]) -> Result<Kubeconfig> {
@@ -89,11 +82,6 @@ impl Kubectl {
             false => Err(Error::Kubectl { status: output.status, message: text(&output.stderr) }),
         }
     }
-}
-
-fn is_loopback(config: &Config) -> bool {
-    let host = config.cluster_url.host().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
 }
 
 fn unusable(error: impl std::error::Error + Send + Sync + 'static) -> Error {

@@ -2,6 +2,7 @@
 
 use super::wrap;
 use crate::cluster::{Cluster, PEER_PORT};
+use crate::netns::Network;
 use crate::{Error, Result, command};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -29,11 +30,18 @@ impl NameServer {
     /// # Errors
     /// The socket cannot be opened.
     pub fn start(cluster: &Cluster, node: usize, host: &str) -> Result<Self> {
-        let network = cluster.network();
+        Self::start_in(cluster.network(), cluster.len(), node, host)
+    }
+
+    /// Like [`Self::start`], in a network of `nodes` namespaces.
+    ///
+    /// # Errors
+    /// The socket cannot be opened.
+    pub fn start_in(network: &Network, nodes: usize, node: usize, host: &str) -> Result<Self> {
         let socket = network.within(node, || UdpSocket::bind((host, 53)));
         let socket = socket.map_err(Error::io("start a name server"))?;
         socket.set_read_timeout(Some(EXIT_MAX)).map_err(Error::io("set a timeout"))?;
-        let addresses: Vec<_> = (0..cluster.len()).map(|it| network.address(it)).collect();
+        let addresses: Vec<_> = (0..nodes).map(|it| network.address(it)).collect();
         let faults = Arc::new(Faults::default());
         let state = Arc::downgrade(&faults);
         std::thread::spawn(move || serve(&socket, &addresses, &state));

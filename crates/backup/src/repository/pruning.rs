@@ -19,7 +19,7 @@ impl Repository {
             return Ok(());
         }
         let name = self.target.url_of(&self.numbered("roots", number));
-        Err(Error::Unreachable(name, "other writers overtook this one during its commit".into()))
+        Err(Error::unreachable(name, "other writers overtook this one during its commit".into()))
     }
 
     /// Empties superseded roots, and deletes the oldest. `thorough` also finds the roots that stale

@@ -1,6 +1,6 @@
 //! Buckets and directories, through the `object_store` crate.
 
-use super::{ObjectLock, PutMode, Store, StoreError, StoreFuture, s3_locks::S3Locks};
+use super::{ObjectLock, PutMode, Store, StoreError, StoreFuture, s3_locks::S3Locks, transport};
 use crate::target::{MARKER, PROBES, missing_marker};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -124,6 +124,10 @@ impl Adapter {
 
     fn classify(&self, error: &object_store::Error) -> StoreError {
         use object_store::Error as E;
+        if let Some(failed) = transport::dial_error(error) {
+            let remedy = failed.remedy("the store", "the target's --ca-file");
+            return StoreError::Unconnected(format!("{failed}; {remedy}"));
+        }
         let text = causes(error);
         let has = |marks: &[&str]| marks.iter().any(|mark| text.contains(mark));
         let cause = self.secrets.iter().fold(summarize(&text), |text, it| text.replace(it, "…"));
@@ -321,7 +325,7 @@ fn next_batch_size(deleted: usize, took: Duration) -> usize {
 /// Whether the response body was truncated. The library resumes such a download by itself, but
 /// listings and deletions must be retried here.
 fn is_cut_off(error: &StoreError) -> bool {
-    matches!(error, StoreError::Failed(cause) if cause.contains("response body"))
+    matches!(error, StoreError::Failed(cause) if cause.contains(transport::CUT_OFF))
 }
 
 async fn repeat_if_cut_off<T, F: Future<Output = Result<T, StoreError>>>(

@@ -4,13 +4,15 @@ use super::{
     Store,
     adapter::{Adapter, REQUEST_MAX, RETRIES, causes},
     s3_locks::S3Locks,
+    transport::Transport,
 };
 use crate::{Error, Result};
+use holdfast_http::{Authorities, Proxies};
 use object_store::{
-    BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig,
+    BackoffConfig, ClientOptions, ObjectStore, RetryConfig,
     aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key, Checksum},
     azure::{AzureConfigKey, MicrosoftAzureBuilder},
-    client::{HttpConnector as _, ReqwestConnector},
+    client::HttpConnector as _,
     gcp::GoogleCloudStorageBuilder,
     list::PaginatedListStore,
     local::LocalFileSystem,
@@ -19,12 +21,9 @@ use object_store::{
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 
-/// The timeout for connecting. It includes the name lookup, which spends 5 s on a dead name server
-/// for each of the search domains.
-const CONNECT_MAX: Duration = Duration::from_secs(25);
-/// Instance metadata services bypass the proxy, which would otherwise fetch the credentials of its
-/// own machine.
-const NEVER_PROXIED: &str = "169.254.0.0/16,fd00:ec2::/32,metadata.google.internal";
+/// The timeout for each step of connecting. The name lookup spends 5 s on a dead name server for each
+/// of the search domains.
+pub(super) const CONNECT_MAX: Duration = Duration::from_secs(25);
 
 /// Where a target is.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -162,12 +161,13 @@ impl Location {
         if let Some(endpoint) = self.endpoint() {
             builder = builder.with_config(S3Key::S3Endpoint, endpoint);
         }
-        let options = self.options()?;
-        let client = ReqwestConnector::default().connect(&options).map_err(cannot_set_up)?;
+        let (options, transport) = (self.options()?, self.transport()?);
+        let client = transport.connect(&options).map_err(cannot_set_up)?;
         let built = builder
             .with_bucket_name(bucket)
             .with_region(&region)
             .with_client_options(options)
+            .with_http_connector(transport)
             .with_retry(retry())
             // S3 refuses a write without a checksum in a bucket that has a default retention period.
             .with_checksum_algorithm(Checksum::SHA256)
@@ -196,6 +196,7 @@ impl Location {
         };
         let builder = self.endpoint().into_iter().fold(builder, |it, url| it.with_base_url(url));
         let builder = builder.with_bucket_name(bucket).with_client_options(self.options()?);
+        let builder = builder.with_http_connector(self.transport()?);
         Ok(clients(builder.with_retry(retry()).build().map_err(cannot_set_up)?))
     }
 
@@ -219,6 +220,7 @@ impl Location {
             self.endpoint().into_iter().fold(builder, |it, url| it.with_endpoint(url.into()));
         let builder = builder.with_account(account).with_container_name(container);
         let builder = builder.with_client_options(self.options()?);
+        let builder = builder.with_http_connector(self.transport()?);
         Ok(clients(builder.with_retry(retry()).build().map_err(cannot_set_up)?))
     }
 
@@ -227,27 +229,23 @@ impl Location {
     }
 
     fn options(&self) -> Result<ClientOptions> {
-        // Disable the fixed timeout. `Adapter::within` applies one that scales with the request's
-        // size.
-        let mut options =
-            ClientOptions::new().with_timeout_disabled().with_connect_timeout(CONNECT_MAX);
-        if let Some(endpoint) = self.endpoint() {
-            options = options.with_allow_http(check_endpoint(endpoint)?);
-        }
-        if let Some(proxy) = &self.proxy {
-            if !url::Url::parse(proxy).is_ok_and(|it| matches!(it.scheme(), "http" | "https")) {
-                return unusable("a proxy is http://HOST[:PORT] or https://HOST[:PORT]");
-            }
-            options = options.with_proxy_url(proxy).with_proxy_excludes(NEVER_PROXIED);
-        }
-        if let Some(pem) = &self.ca_certificates {
-            let bundle = Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
-            if bundle.is_empty() {
-                return unusable("the file of authorities holds no PEM certificate");
-            }
-            options = bundle.into_iter().fold(options, ClientOptions::with_root_certificate);
-        }
-        Ok(options)
+        let allows_http = self.endpoint().map_or(Ok(false), check_endpoint)?;
+        Ok(ClientOptions::new().with_connect_timeout(CONNECT_MAX).with_allow_http(allows_http))
+    }
+
+    fn transport(&self) -> Result<Transport> {
+        let is_http =
+            |it: &str| url::Url::parse(it).is_ok_and(|it| matches!(it.scheme(), "http" | "https"));
+        let proxies = match self.proxy.as_deref().map(|it| (is_http(it), Proxies::named(it))) {
+            None => Proxies::of_environment(),
+            Some((true, Ok(named))) => named,
+            Some(_) => return unusable("a proxy is http://HOST[:PORT] or https://HOST[:PORT]"),
+        };
+        let added = self.ca_certificates.as_ref().map_or(Ok(Vec::new()), |pem| {
+            holdfast_http::certificates(pem.as_bytes())
+                .or_else(|_| unusable("the file of authorities holds no PEM certificate"))
+        })?;
+        Ok(Transport { proxies, authorities: Authorities::SystemAnd(added) })
     }
 }
 

@@ -53,7 +53,7 @@ impl Job<'_> {
             }
             let cause = "it has lost objects of this backup during the upload".to_owned();
             let packs = repository.target.url_of(&repository.directory("packs"));
-            return Err(Error::Unreachable(packs, cause));
+            return Err(Error::unreachable(packs, cause));
         }
         Ok(contents.tree.map(|top| (top, now.digest())))
     }

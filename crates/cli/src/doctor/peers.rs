@@ -4,6 +4,7 @@
 
 use super::{Finding, Severity, Verdict};
 use holdfast_api::{client::Client, types::NodeClock};
+use holdfast_dial::{Limits, names};
 use holdfast_local::{Config, catalogue_backups};
 use holdfast_meta::CatalogueExport;
 use holdfast_trust::{SKEW_MAX_S, now_s};
@@ -17,7 +18,6 @@ use std::{
 };
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    net::{TcpStream, lookup_host},
     task::JoinSet,
     time::timeout,
 };
@@ -96,12 +96,11 @@ fn members(data_dir: &Path) -> BTreeMap<String, Peer> {
 /// Returns nothing if `address` turns out to be this node's own.
 async fn probe(address: String, peer: Peer, own: Option<SocketAddr>) -> Vec<Finding> {
     let connect = async {
-        let resolved: Vec<_> = lookup_host(&address).await?.collect();
-        if resolved.iter().any(|it| Some(*it) == own) {
+        if names::resolve(&address).await?.iter().any(|it| Some(*it) == own) {
             return Ok(None);
         }
         let start = Instant::now();
-        TcpStream::connect(&resolved[..]).await?;
+        holdfast_dial::connect(&address, Limits::OF_CALLER).await?;
         Ok(Some(start.elapsed()))
     };
     let verdict = match (within(connect).await, peer.seen.as_ref().and_then(|it| it.error.as_ref()))
@@ -132,7 +131,7 @@ async fn probe(address: String, peer: Peer, own: Option<SocketAddr>) -> Vec<Find
 /// Reads a node's clock from the `Date` header of its liveness check, which needs no token.
 async fn http_offset_s(api: &str) -> io::Result<i64> {
     within(async {
-        let mut stream = TcpStream::connect(api).await?;
+        let mut stream = holdfast_dial::connect(api, Limits::OF_CALLER).await?;
         let request = format!("GET /healthz HTTP/1.1\r\nHost: {api}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut lines = BufReader::new(stream.take(HEADER_BYTES_MAX)).lines();

@@ -1,9 +1,10 @@
-//! Opens TCP connections with a limit on the size of their segments.
+//! Limits the size of a TCP connection's segments.
 
 #![allow(unsafe_code)]
 
-use std::{io, net::SocketAddr, os::fd::AsRawFd as _, ptr::from_ref};
-use tokio::net::{TcpSocket, TcpStream};
+use holdfast_dial::Prepare;
+use std::{io, os::fd::AsRawFd as _, ptr::from_ref};
+use tokio::net::TcpSocket;
 
 /// The segment size that every IPv4 host must accept (RFC 9293).
 const SMALL_BYTES: libc::c_int = 536;
@@ -17,13 +18,14 @@ pub enum Segments {
     Small,
 }
 
-pub(super) async fn connect(address: SocketAddr, segments: Segments) -> io::Result<TcpStream> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    if segments == Segments::Small {
-        // The handshake announces the limit, so the other end obeys it too.
-        limit(&socket, SMALL_BYTES)?;
+impl Segments {
+    pub(super) fn preparation(self) -> Prepare {
+        match self {
+            Self::Full => |_| Ok(()),
+            // The handshake announces the limit, so the other end obeys it too.
+            Self::Small => |socket| limit(socket, SMALL_BYTES),
+        }
     }
-    socket.connect(address).await
 }
 
 fn limit(socket: &TcpSocket, bytes: libc::c_int) -> io::Result<()> {
@@ -47,7 +49,9 @@ mod tests {
     async fn both_ends_obey_the_limit() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         for segments in [Segments::Full, Segments::Small] {
-            let client = connect(listener.local_addr().unwrap(), segments).await.unwrap();
+            let socket = TcpSocket::new_v4().unwrap();
+            segments.preparation()(&socket).unwrap();
+            let client = socket.connect(listener.local_addr().unwrap()).await.unwrap();
             for end in [client, listener.accept().await.unwrap().0] {
                 let bytes = tcp_info(end.as_fd()).unwrap().tcpi_snd_mss;
                 assert_eq!(bytes <= 536, segments == Segments::Small, "{bytes}");

@@ -95,7 +95,7 @@ impl Stream {
     /// timeout. Dropping the future cancels the attempt.
     ///
     /// # Errors
-    /// The OS error of the last attempt, with the address.
+    /// A [`holdfast_dial::DialError`], with the kind of its cause.
     pub async fn dial(address: &str) -> io::Result<Self> {
         Self::dial_with(address, super::Segments::Full).await
     }
@@ -103,13 +103,10 @@ impl Stream {
     /// Like [`Self::dial`], with a choice of the segments' size.
     ///
     /// # Errors
-    /// The OS error of the last attempt, with the address.
+    /// A [`holdfast_dial::DialError`], with the kind of its cause.
     pub async fn dial_with(address: &str, segments: super::Segments) -> io::Result<Self> {
-        let named = |error: io::Error| {
-            io::Error::new(error.kind(), format!("cannot connect to {address}: {error}"))
-        };
-        let resolved = super::names::resolve(address).await.map_err(named)?;
-        super::staggered::connect(resolved, segments).await.and_then(Self::tcp).map_err(named)
+        let limits = holdfast_dial::Limits::OF_CALLER;
+        Self::tcp(holdfast_dial::connect_with(address, limits, segments.preparation()).await?)
     }
 
     /// Wraps a TCP connection. It disables Nagle's algorithm, and enables keepalive, which detects

@@ -40,7 +40,7 @@ pub async fn serve_shares(
     settings: &Settings,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    let api = Api::<EndpointSlice>::default_namespaced(kube::Client::try_default().await?);
+    let api = Api::<EndpointSlice>::default_namespaced(holdfast_kubeclient::connect().await?);
     let slices = WatchCache::selecting(SELECTOR);
     let clean_up = async {
         loop {

@@ -90,7 +90,7 @@ impl Wait {
     }
 
     /// Ends a failed attempt. The wait counts from `since`, when the server began to fail.
-    pub(crate) fn fail(self, since: Instant) {
+    pub fn fail(self, since: Instant) {
         REGISTER.lock().running[self.0].1 = since;
     }
 }

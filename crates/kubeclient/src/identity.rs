@@ -1,0 +1,54 @@
+//! Loads the client certificate of a kubeconfig.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use holdfast_http::Identity;
+use kube::{Config, Error, Result, client::ConfigExt as _};
+use secrecy::ExposeSecret as _;
+use std::{fs, io};
+
+/// Blocks while it reads files or runs the credential plugin, whose certificate takes precedence.
+pub(crate) fn of(config: &Config) -> Result<Option<Identity>> {
+    if let Some(issued) = of_plugin(config)? {
+        return Ok(Some(issued));
+    }
+    let unusable = |cause| Error::Service(format!("the client certificate: {cause}").into());
+    of_user(config).map_err(unusable)
+}
+
+fn of_user(config: &Config) -> io::Result<Option<Identity>> {
+    let user = &config.auth_info;
+    let chain = load(user.client_certificate_data.as_deref(), user.client_certificate.as_deref())?;
+    let key = user.client_key_data.as_ref().map(|it| it.expose_secret());
+    match (chain, load(key, user.client_key.as_deref())?) {
+        (Some(chain), Some(key)) => Identity::from_pem(&chain, &key).map(Some),
+        (None, None) => Ok(None),
+        _ => Err(io::Error::other("a certificate and its key must be given together")),
+    }
+}
+
+fn load(encoded: Option<&str>, path: Option<&str>) -> io::Result<Option<Vec<u8>>> {
+    match [encoded, path].map(|it| it.filter(|it| !it.is_empty())) {
+        [Some(encoded), _] => {
+            let encoded: String = encoded.split_whitespace().collect();
+            STANDARD.decode(encoded).map(Some).map_err(|_| io::Error::other("it is not base64"))
+        }
+        [None, Some(path)] => {
+            fs::read(path).map(Some).map_err(|it| io::Error::other(format!("{path}: {it}")))
+        }
+        [None, None] => Ok(None),
+    }
+}
+
+/// `kube` gives out a plugin's certificate only as a part of a whole TLS configuration.
+fn of_plugin(config: &Config) -> Result<Option<Identity>> {
+    if config.auth_info.exec.is_none() {
+        return Ok(None);
+    }
+    let mut bare = config.clone();
+    (bare.root_cert, bare.root_cert_file) = (Some(Vec::new()), None);
+    let user = &mut bare.auth_info;
+    (user.client_certificate, user.client_certificate_data) = (None, None);
+    (user.client_key, user.client_key_data) = (None, None);
+    let resolver = bare.rustls_client_config()?.client_auth_cert_resolver;
+    Ok(resolver.has_certs().then_some(Identity(resolver)))
+}
