@@ -86,7 +86,7 @@ impl Machine {
         if situation.dns == Dns::Failing {
             machine.fail_dns();
         }
-        machine.start_node();
+        machine.start_nodes();
         machine
     }
 
@@ -113,8 +113,13 @@ impl Machine {
     }
 
     fn url(&self, client: Client) -> String {
-        let scheme = if self.situation.certificate.is_some() { "https" } else { "http" };
-        format!("{scheme}://{}:{}", self.situation.host, client as u16)
+        let (host, port) = (self.situation.host, client as u16);
+        match (self.situation.certificate, client) {
+            (Some(_), _) => format!("https://{host}:{port}"),
+            // Keys may travel in the clear only over loopback.
+            (None, Client::Vault) => format!("http://127.0.0.2:{port}"),
+            (None, _) => format!("http://{host}:{port}"),
+        }
     }
 
     fn configure(&self) {
@@ -122,7 +127,10 @@ impl Machine {
         self.write("hosts", &format!("127.0.0.1 localhost\n{hosts_file}\n"));
         self.write("nsswitch.conf", &format!("hosts: {sources}\n"));
         self.write("resolv.conf", "nameserver 127.0.0.53\n");
-        self.write("key", &"ab".repeat(32));
+        self.write(
+            "key",
+            &tools::succeed(&mut command!("openssl", "rand", "-base64", "32")).unwrap(),
+        );
         let system = match self.situation.trusted {
             Trusted::System => self.read("authority.pem") + &self.read("server.pem"),
             _ => self.read("stranger.pem"),
@@ -181,16 +189,19 @@ impl Machine {
         self.processes.borrow_mut().insert(name.to_owned(), Process(command.spawn().unwrap()));
     }
 
-    /// Starts the node whose clients reach the bucket and Vault.
-    fn start_node(&self) {
+    /// Starts the nodes that reach the bucket and Vault. One node would ask Vault before the bucket.
+    fn start_nodes(&self) {
         let key = format!("--wrapping-key vault:{}/v1/transit/keys/k", self.url(Client::Vault));
-        self.spawn("node", &format!("{} --listen 127.0.0.1:1001 {key}", node("node")));
-        let has_disk = || {
-            let mut list = command!(binary().unwrap(), "disk", "list", "-o", "json");
-            let listed = tools::run(list.env("HOLDFAST_DATA_DIR", self.dir.path().join("node")));
-            listed.unwrap().out.contains("\"node\"")
-        };
-        Wait::new(OUTCOME_MAX, 100).until_or(has_disk, || self.read("node.log"));
+        self.spawn("plain", &format!("{} --listen 127.0.0.1:1000", node("plain")));
+        self.spawn("keyed", &format!("{} --listen 127.0.0.1:1001 {key}", node("keyed")));
+        for name in ["plain", "keyed"] {
+            let has_disk = || {
+                let mut list = command!(binary().unwrap(), "disk", "list", "-o", "json");
+                let listed = tools::run(list.env("HOLDFAST_DATA_DIR", self.dir.path().join(name)));
+                listed.unwrap().out.contains(name)
+            };
+            Wait::new(OUTCOME_MAX, 100).until_or(has_disk, || self.read(&format!("{name}.log")));
+        }
     }
 
     fn start(&self, client: Client) {
@@ -202,10 +213,10 @@ impl Machine {
             Client::Peer => format!("{} --listen 10.77.0.1:1002 --seed {address}", node("peer")),
             Client::Command => format!("status --api {address}"),
             Client::Bucket => format!(
-                "backup target add t s3://b --key-file key --endpoint {url} {} --data-dir node",
+                "backup target add t s3://b --key-file key --endpoint {url} {} --data-dir plain",
                 authority.unwrap_or_default()
             ),
-            Client::Vault => "volume create v --size 4MiB --encrypted --data-dir node".to_owned(),
+            Client::Vault => "volume create v --size 4MiB --encrypted --data-dir keyed".to_owned(),
             Client::Kubernetes => {
                 "kubernetes request-token --node n --join-token-file t --data-dir new".to_owned()
             }
@@ -243,7 +254,7 @@ impl Machine {
         });
         let report: String = report.collect();
         assert!(report.is_empty(), "{:?}\n{report}", self.situation);
-        let all: String = Client::ALL.map(output).concat() + &self.read("node.log");
+        let all: String = Client::ALL.map(output).concat() + &self.read("plain.log");
         assert!(!all.contains("hush"), "a proxy's password was shown: {all}");
     }
 }
