@@ -38,7 +38,7 @@ async fn wraps_rotates_and_refuses(vault: &Vault, dir: &Path) {
     std::fs::write(&token, format!("{TOKEN}\r\n")).unwrap();
     assert_contains(
         &refusal(&keyring(&source, &variables[..1])).await,
-        "UnknownIssuer; VAULT_CACERT",
+        "no trusted authority has signed it; the file VAULT_CACERT",
     );
     assert_contains(
         &refusal(&keyring(&source.replace("transit", "other"), &variables)).await,
