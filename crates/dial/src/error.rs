@@ -15,6 +15,8 @@ pub enum Step {
     Handshake,
     /// The server's certificate was not accepted.
     Certificate(CertificateFault),
+    /// The server demands a client certificate, and got none that it accepts.
+    Identity,
 }
 
 /// Why a server's certificate was not accepted.
@@ -69,8 +71,11 @@ impl DialError {
                 format!("check the proxy's address and credentials, and that it can reach {server}")
             }
             Step::Handshake => format!("check that {server} serves TLS 1.2 or 1.3 on this port"),
+            Step::Identity => {
+                format!("check which client certificates {server} demands, and their dates")
+            }
             Step::Certificate(Fault::Untrusted) => {
-                format!("{authorities} must hold the certificate of {server} or of its authority")
+                format!("{authorities} must hold that certificate, or the one of its authority")
             }
             Step::Certificate(Fault::WrongName) => {
                 "use a name that the certificate's subjectAltName lists, or add this name to it"
@@ -98,6 +103,7 @@ impl fmt::Display for DialError {
             Step::Connect => write!(f, "cannot connect to {address}: {cause}"),
             Step::Proxy => write!(f, "cannot reach {address} through the proxy: {cause}"),
             Step::Handshake => write!(f, "the TLS handshake with {address} failed: {cause}"),
+            Step::Identity => write!(f, "{address} does not accept this client: {cause}"),
             Step::Certificate(_) => {
                 write!(f, "the TLS certificate of {address} is not accepted: {cause}")
             }

@@ -12,6 +12,8 @@ use std::{
 const RUN_MAX: Duration = Duration::from_secs(25);
 /// The limit on the output. Only a group's list of members gets long, and that comes last.
 const OUTPUT_BYTES_MAX: u64 = 64 << 10;
+/// The exit code for an unknown option.
+const EX_USAGE: i32 = 64;
 
 /// Returns the entries for `key` in `database`, and blocks meanwhile. The text is empty if there are
 /// none, if a module has failed, or if the host has no `getent`.
@@ -19,11 +21,23 @@ const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 /// # Errors
 /// The program could not be started, or did not end in time.
 pub fn query(database: &str, key: &str) -> io::Result<String> {
-    let mut command = Command::new("getent");
-    command.args(["--", database, key]);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut child = match command.spawn() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
+    // Without the option, which glibc 2.35 lacks, a host with one address family hides the other
+    // family, even on loopback.
+    match run(&["--no-addrconfig", "--", database, key])? {
+        (Some(EX_USAGE), _) => Ok(run(&["--", database, key])?.1),
+        (_, entries) => Ok(entries),
+    }
+}
+
+/// Returns the exit code, if there is one, and the output.
+fn run(arguments: &[&str]) -> io::Result<(Option<i32>, String)> {
+    let spawn = |program: &str| {
+        let mut command = Command::new(program);
+        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped());
+        command.stderr(Stdio::null()).spawn()
+    };
+    let mut child = match spawn("getent").or_else(|_| spawn("/usr/bin/getent")) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((None, String::new())),
         spawned => spawned?,
     };
     let (pipe, (sender, output)) = (child.stdout.take(), mpsc::channel());
@@ -37,8 +51,11 @@ pub fn query(database: &str, key: &str) -> io::Result<String> {
         let late = format!("getent did not answer within {RUN_MAX:?}");
         output.recv_timeout(RUN_MAX).map_err(|_| io::Error::new(io::ErrorKind::TimedOut, late))?
     });
-    // The program has ended already, unless it hangs.
-    let _ = child.kill();
-    child.wait()?;
-    Ok(String::from_utf8_lossy(&read?).into_owned())
+    if read.is_err() {
+        // This fails only if the program has ended.
+        let _ = child.kill();
+    }
+    // A process that ignores SIGCHLD gets no status.
+    let code = child.wait().ok().and_then(|status| status.code());
+    Ok((code, String::from_utf8_lossy(&read?).into_owned()))
 }

@@ -20,24 +20,31 @@ pub(crate) enum Answer {
 }
 
 pub(crate) fn look_up(host: &str, port: u16) -> Answer {
-    let of_host = || Some(addresses_in(&getent::query("ahosts", host).ok()?, port));
-    in_turn(Sources::of_host().getent, || built_in(host, port), || of_host().unwrap_or_default())
+    let of_host = || Ok(addresses_in(&getent::query("ahosts", host)?, port));
+    in_turn(Sources::of_host().getent, || built_in(host, port), of_host)
 }
 
-/// `getent` does not say why it has no entry, so the built-in sources explain every failure.
+/// `getent` does not say why it has no entry, so the built-in sources explain the failure.
 fn in_turn(
     turn: Turn,
     built_in: impl FnOnce() -> Answer,
-    getent: impl FnOnce() -> Vec<SocketAddr>,
+    getent: impl FnOnce() -> io::Result<Vec<SocketAddr>>,
 ) -> Answer {
-    let of_host = || Some(getent()).filter(|it| !it.is_empty()).map(Answer::Found);
-    match turn {
-        Turn::Never => built_in(),
-        Turn::First => of_host().unwrap_or_else(built_in),
-        Turn::Last => match built_in() {
-            found @ Answer::Found(_) => found,
-            failure => of_host().unwrap_or(failure),
+    let (own, of_host) = match turn {
+        Turn::Never => return built_in(),
+        Turn::First => match getent() {
+            Ok(found) if !found.is_empty() => return Answer::Found(found),
+            failure => (built_in(), failure),
         },
+        Turn::Last => match built_in() {
+            found @ Answer::Found(_) => return found,
+            failure => (failure, getent()),
+        },
+    };
+    match (own, of_host) {
+        (_, Ok(found)) if !found.is_empty() => Answer::Found(found),
+        (Answer::Denied, Err(error)) => Answer::Failed(error),
+        (own, _) => own,
     }
 }
 
@@ -86,10 +93,12 @@ mod tests {
 
     #[test]
     fn a_module_without_an_entry_does_not_hide_a_failed_name_server() {
-        let known = || vec![SocketAddr::from(([127, 0, 0, 1], 1))];
+        let known = || Ok(vec![SocketAddr::from(([127, 0, 0, 1], 1))]);
+        let (none, broken) = (|| Ok(Vec::new()), || Err(io::ErrorKind::OutOfMemory.into()));
         for turn in [Turn::First, Turn::Last] {
-            assert!(matches!(in_turn(turn, || Answer::Unanswered, Vec::new), Answer::Unanswered));
+            assert!(matches!(in_turn(turn, || Answer::Unanswered, none), Answer::Unanswered));
             assert!(matches!(in_turn(turn, || Answer::Denied, known), Answer::Found(_)));
+            assert!(matches!(in_turn(turn, || Answer::Denied, broken), Answer::Failed(_)));
             let by_both = in_turn(turn, || Answer::Found(Vec::new()), known);
             assert!(matches!(by_both, Answer::Found(it) if it.is_empty() == (turn == Turn::Last)));
         }

@@ -6,6 +6,7 @@
 use crate::{
     DialError, Step,
     lookup::{self, Answer},
+    sources::{Sources, Turn},
 };
 use holdfast_waits::{Dependency, Wait};
 use parking_lot::Mutex;
@@ -22,6 +23,9 @@ const PROMPT: Duration = Duration::from_millis(100);
 /// The longest wait for a name without known addresses. The resolver spends 5 s on a dead server, for
 /// each of the search domains.
 pub(crate) const LOOKUP_MAX: Duration = Duration::from_secs(30);
+/// Where a lookup can start a process, its answer is reused for this long. A dead peer is dialled
+/// about twenty times a second.
+const GETENT_REUSE: Duration = Duration::from_secs(1);
 /// The number of names that are remembered, which is twice the number of nodes in a catalogue.
 const NAMES_MAX: usize = 2048;
 /// The number of names that a probe looks up. Some of them may be in `/etc/hosts`.
@@ -42,6 +46,8 @@ struct State {
     answer: Result<Vec<SocketAddr>, (io::ErrorKind, String)>,
     /// The start of the lookup in progress.
     asked_at: Option<Instant>,
+    /// The end of the last lookup.
+    answered_at: Option<Instant>,
     /// Since when the name servers have failed every lookup of a name with known addresses.
     failing_since: Option<Instant>,
     /// Whether the last connection used IPv6.
@@ -51,11 +57,12 @@ struct State {
 impl State {
     fn unknown() -> Self {
         let answer = Err((io::ErrorKind::TimedOut, UNANSWERED.to_owned()));
-        Self { answer, asked_at: None, failing_since: None, used_ipv6: None }
+        Self { answer, asked_at: None, answered_at: None, failing_since: None, used_ipv6: None }
     }
 
     fn finish(&mut self, answer: Answer) {
         let (asked_at, is_known) = (self.asked_at.take(), self.answer.is_ok());
+        self.answered_at = Some(Instant::now());
         let has_failed = is_known && matches!(answer, Answer::Unanswered);
         self.failing_since = if has_failed { self.failing_since.or(asked_at) } else { None };
         self.answer = match answer {
@@ -144,6 +151,10 @@ fn remember(address: &str) -> watch::Sender<State> {
 /// Starts a lookup, unless one is in progress. It has its own thread, because a runtime that shuts
 /// down waits for its blocking tasks.
 fn look_up(address: &str, state: &watch::Sender<State>) {
+    let is_recent = state.borrow().answered_at.is_some_and(|at| at.elapsed() < GETENT_REUSE);
+    if is_recent && Sources::of_host().getent != Turn::Never {
+        return;
+    }
     let is_first = state.send_if_modified(|it| {
         let is_idle = it.asked_at.is_none();
         it.asked_at.get_or_insert_with(Instant::now);

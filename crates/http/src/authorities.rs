@@ -43,7 +43,13 @@ impl Authorities {
             Self::Any => return Ok(Verifier::Any),
             Self::Only(named) => named,
             Self::SystemAnd(named) => {
-                [named, rustls_native_certs::load_native_certs().certs].concat()
+                let system = rustls_native_certs::load_native_certs();
+                if named.is_empty() && system.certs.is_empty() {
+                    let cause = system.errors.first().map(|it| format!(" ({it})"));
+                    let cause = cause.unwrap_or_default();
+                    return Err(io::Error::other(format!("the system has no authorities{cause}")));
+                }
+                [named, system.certs].concat()
             }
             Self::File(path) => {
                 let named = |it| io::Error::other(format!("{}: {it}", path.display()));

@@ -3,7 +3,7 @@
 use crate::{
     Authorities, Policy,
     authorities::Loader,
-    tunnel,
+    identity, tunnel,
     verifier::{self, Verifier},
 };
 use holdfast_dial::{CertificateFault, DialError, Step};
@@ -53,14 +53,17 @@ pub(crate) struct Connector {
     of_proxies: Arc<Loader>,
 }
 
-/// Returns the `HOST:PORT` of a URL.
-pub(crate) fn address_of(uri: &Uri) -> String {
-    let port = uri.port_u16().unwrap_or(match uri.scheme_str() {
+pub(crate) fn port_of(uri: &Uri) -> u16 {
+    uri.port_u16().unwrap_or(match uri.scheme_str() {
         Some("https") => 443,
         Some("socks5" | "socks5h") => 1080,
         _ => 80,
-    });
-    format!("{}:{port}", uri.host().unwrap_or_default())
+    })
+}
+
+/// Returns the `HOST:PORT` of a URL.
+pub(crate) fn address_of(uri: &Uri) -> String {
+    format!("{}:{}", uri.host().unwrap_or_default(), port_of(uri))
 }
 
 fn prepare(socket: &TcpSocket) -> io::Result<()> {
@@ -89,7 +92,7 @@ impl Connector {
         let proxy = self.policy.proxies.to(&uri).map_err(|it| of_proxy(io::Error::other(it)))?;
         let mut socket = match proxy {
             None => self.dial(&address).await?,
-            Some(proxy) => self.through(&proxy, &address, is_forwarded).await.map_err(of_proxy)?,
+            Some(proxy) => self.through(&proxy, &address, is_forwarded).await?,
         };
         if uri.scheme_str() == Some("https") {
             let name = self.policy.server_name.as_deref();
@@ -107,17 +110,24 @@ impl Connector {
         proxy: &Intercept,
         address: &str,
         is_forwarded: bool,
-    ) -> io::Result<Socket> {
-        let mut socket = self.dial(&address_of(proxy.uri())).await?;
+    ) -> Result<Socket, DialError> {
+        let of_proxy = |cause| DialError::new(Step::Proxy, address, cause);
+        let dialled = self.dial(&address_of(proxy.uri())).await;
+        let mut socket = dialled.map_err(|it| of_proxy(it.into()))?;
         if proxy.uri().scheme_str() == Some("https") {
-            socket = self.secure(socket, proxy.uri(), None, &self.of_proxies).await?;
+            let secured = self.secure(socket, proxy.uri(), None, &self.of_proxies).await;
+            // The remedies for a certificate apply to that of the proxy too.
+            socket = secured.map_err(|it| match it.step {
+                Step::Certificate(_) => it,
+                _ => of_proxy(it.into()),
+            })?;
         }
         if is_forwarded {
             return Ok(socket);
         }
         let limit = self.policy.limits.connect;
         let opened = timeout(limit, tunnel::open(socket, proxy, address)).await;
-        opened.map_err(|_| DialError::timed_out(Step::Proxy, address, limit).cause)?
+        opened.map_err(|_| DialError::timed_out(Step::Proxy, address, limit))?.map_err(of_proxy)
     }
 
     async fn secure(
@@ -140,6 +150,7 @@ impl Connector {
                 Ok(secured) => Ok(Box::new(secured) as Socket),
                 Err(error) => Err(match verifier::fault_in(&error) {
                     Some((fault, text)) => failed(Step::Certificate(fault), io::Error::other(text)),
+                    None if identity::is_refused(&error) => failed(Step::Identity, error),
                     None => failed(Step::Handshake, error),
                 }),
             }

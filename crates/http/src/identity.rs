@@ -2,7 +2,7 @@
 
 use crate::{certificates, verifier::PROVIDER};
 use rustls::{
-    Error, InconsistentKeys,
+    AlertDescription as Alert, Error, InconsistentKeys,
     client::ResolvesClientCert,
     pki_types::{PrivateKeyDer, pem::PemObject as _},
     sign::{CertifiedKey, SingleCertAndKey},
@@ -29,4 +29,18 @@ impl Identity {
         }
         Ok(Self(Arc::new(SingleCertAndKey::from(certified))))
     }
+}
+
+/// Whether the error is the server's alert about a missing or unwanted client certificate.
+pub(crate) fn is_refused(error: &io::Error) -> bool {
+    matches!(
+        error.get_ref().and_then(|it| it.downcast_ref()),
+        Some(Error::AlertReceived(
+            Alert::CertificateRequired
+                | Alert::BadCertificate
+                | Alert::CertificateExpired
+                | Alert::CertificateUnknown
+                | Alert::UnknownCA
+        ))
+    )
 }

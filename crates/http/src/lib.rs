@@ -20,7 +20,7 @@ pub use proxies::{BadProxy, Proxies};
 
 use connector::Connector;
 use hyper::{
-    Request, Response,
+    Request, Response, StatusCode,
     body::{Body, Incoming},
     header::{self, HeaderValue},
 };
@@ -29,7 +29,7 @@ use hyper_util::{
     client::legacy,
     rt::{TokioExecutor, TokioTimer},
 };
-use std::{sync::Arc, time::Duration};
+use std::{error::Error as _, io, iter, sync::Arc, time::Duration};
 
 const USER_AGENT: &str = concat!("holdfast/", env!("CARGO_PKG_VERSION"));
 
@@ -107,14 +107,22 @@ where
         let headers = request.headers_mut();
         headers.extend(password.map(|it| (header::PROXY_AUTHORIZATION, it)));
         headers.entry(header::USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT));
-        let forwarded = self.policy.proxies.forwards(request.uri()).then(|| request.uri().clone());
-        let response = self.pool.request(request).await.map_err(|it| Error::exchange(&it))?;
-        match forwarded {
-            Some(uri) if response.status() == hyper::StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
-                let cause = tunnel::refusal(response.status());
-                Err(Error::Dial(DialError::new(Step::Proxy, &connector::address_of(&uri), cause)))
+        let uri = request.uri().clone();
+        let failed =
+            |step, cause| Error::Dial(DialError::new(step, &connector::address_of(&uri), cause));
+        let response = self.pool.request(request).await.map_err(|error| {
+            // With TLS 1.3, the server judges the client's certificate after the client's handshake.
+            let causes = iter::successors(error.source(), |&it| it.source());
+            match causes.filter_map(|it| it.downcast_ref()).find(|it| identity::is_refused(it)) {
+                Some(alert) => failed(Step::Identity, io::Error::other(alert.to_string())),
+                None => Error::exchange(&error),
             }
-            _ => Ok(response),
+        })?;
+        let status = response.status();
+        if status == StatusCode::PROXY_AUTHENTICATION_REQUIRED && self.policy.proxies.forwards(&uri)
+        {
+            return Err(failed(Step::Proxy, tunnel::refusal(status)));
         }
+        Ok(response)
     }
 }

@@ -48,6 +48,11 @@ fn fault_of(error: &Error) -> Option<(CertificateFault, String)> {
         Cause::UnknownIssuer | Cause::BadSignature => {
             (CertificateFault::Untrusted, "no trusted authority has signed it".to_owned())
         }
+        Cause::UnsupportedSignatureAlgorithmContext { .. }
+        | Cause::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            let text = "its signature has an unsupported algorithm, such as SHA-1";
+            (CertificateFault::Untrusted, text.to_owned())
+        }
         Cause::Other(other) if is_of_authority(other) => {
             (CertificateFault::OfAuthority, "it is the certificate of an authority".to_owned())
         }

@@ -21,8 +21,8 @@ fn of_user(config: &Config) -> io::Result<Option<Identity>> {
     let key = user.client_key_data.as_ref().map(|it| it.expose_secret());
     match (chain, load(key, user.client_key.as_deref())?) {
         (Some(chain), Some(key)) => Identity::from_pem(&chain, &key).map(Some),
-        (None, None) => Ok(None),
-        _ => Err(io::Error::other("a certificate and its key must be given together")),
+        (Some(_), None) => Err(io::Error::other("its key is missing")),
+        (None, _) => Ok(None),
     }
 }
 

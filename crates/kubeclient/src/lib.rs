@@ -7,10 +7,10 @@ mod identity;
 use holdfast_http::{Authorities, Limits, Policy, Proxies};
 use kube::{
     Client, Config, Error, Result,
-    client::{Body, ConfigExt as _, retry::RetryPolicy},
+    client::{AuthError, Body, ConfigExt as _, retry::RetryPolicy},
     config::{Kubeconfig, NamedCluster},
 };
-use std::{net::IpAddr, time::Duration};
+use std::time::Duration;
 use tower::{BoxError, ServiceBuilder, retry::RetryLayer};
 
 /// The longest timeout for each step of connecting. The controllers give up on a request after 30 s,
@@ -22,54 +22,90 @@ const CONNECT_MAX: Duration = Duration::from_secs(20);
 /// # Errors
 /// There is no usable configuration.
 pub async fn connect() -> Result<Client> {
-    client(infer().await?).await
+    Access::infer().await?.client().await
 }
 
-/// Returns the configuration that [`connect`] uses.
-///
-/// # Errors
-/// There is no configuration.
-pub async fn infer() -> Result<Config> {
-    let config = Config::infer().await.map_err(Error::InferConfig)?;
-    let clusters = config.proxy_url.as_ref().and_then(|_| Kubeconfig::read().ok());
-    Ok(with_proxy_of_kubectl(config, &clusters.unwrap_or_default().clusters))
+/// A cluster's configuration, and the way to its API server.
+#[derive(Debug)]
+pub struct Access {
+    /// The configuration. Its `proxy_url` has no effect.
+    pub config: Config,
+    proxies: Proxies,
 }
 
-/// Drops the proxy for an API server on this machine, as kubectl does, unless the server's entry in
-/// `clusters` names that proxy. `kube` applies `HTTPS_PROXY` to every server.
-#[must_use]
-pub fn with_proxy_of_kubectl(mut config: Config, clusters: &[NamedCluster]) -> Config {
-    let host = config.cluster_url.host().unwrap_or_default().trim_matches(['[', ']']);
-    let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    let parse = |url: &Option<String>| url.as_ref()?.parse::<hyper::Uri>().ok();
-    let is_named = clusters.iter().filter_map(|it| it.cluster.as_ref()).any(|it| {
-        parse(&it.server).as_ref() == Some(&config.cluster_url)
-            && parse(&it.proxy_url) == config.proxy_url
-    });
-    if is_local && !is_named {
-        config.proxy_url = None;
+impl Access {
+    /// Finds the cluster that [`connect`] uses.
+    ///
+    /// # Errors
+    /// There is no usable configuration.
+    pub async fn infer() -> Result<Self> {
+        // After its first line, a syntax error quotes the file, which holds credentials.
+        let first_line = |text: String| text.lines().next().unwrap_or_default().to_owned();
+        let config = Config::infer().await.map_err(|it| other(first_line(it.to_string())))?;
+        Self::new(config, &Kubeconfig::read().unwrap_or_default().clusters)
     }
-    config
+
+    /// Chooses the proxy as kubectl does, for a configuration that was made of one of `clusters`.
+    /// Any other is that of a pod, which reaches its own cluster directly.
+    ///
+    /// # Errors
+    /// The cluster's `proxy-url` is invalid.
+    pub fn new(config: Config, clusters: &[NamedCluster]) -> Result<Self> {
+        let parse = |url: &Option<String>| url.as_ref()?.parse::<hyper::Uri>().ok();
+        let entries = clusters.iter().filter_map(|it| it.cluster.as_ref());
+        let entries: Vec<_> =
+            entries.filter(|it| parse(&it.server).as_ref() == Some(&config.cluster_url)).collect();
+        // `kube` has taken `proxy_url` from the entry, or else from the environment.
+        let is_named = entries.iter().any(|it| parse(&it.proxy_url) == config.proxy_url);
+        let proxies = match &config.proxy_url {
+            _ if entries.is_empty() => Proxies::none(),
+            Some(url) if is_named => Proxies::named(&url.to_string()).map_err(other)?,
+            _ => Proxies::of_kubectl(),
+        };
+        Ok(Self { config, proxies })
+    }
+
+    /// Makes a client, without sending a request.
+    ///
+    /// # Errors
+    /// The credentials cannot be loaded.
+    pub async fn client(self) -> Result<Client> {
+        // A credential plugin is a program, which may wait for a login.
+        let built = tokio::task::spawn_blocking(move || build(&self.config, self.proxies)).await;
+        built.map_err(other)?.map_err(without_secrets)
+    }
 }
 
-/// Makes a client, without sending a request.
-///
-/// # Errors
-/// The credentials cannot be loaded, or the proxy's URL is invalid.
-pub async fn client(config: Config) -> Result<Client> {
-    // A credential plugin is a program, which may wait for a login.
-    let built = tokio::task::spawn_blocking(move || build(&config)).await;
-    built.map_err(|it| Error::Service(it.into()))?
+fn other(error: impl Into<BoxError>) -> Error {
+    Error::Service(error.into())
 }
 
-fn build(config: &Config) -> Result<Client> {
-    let http = holdfast_http::Client::<Body>::new(policy(config)?);
+/// The error of a failed credential plugin quotes its standard output, which can hold a token.
+fn without_secrets(error: Error) -> Error {
+    match error {
+        Error::Auth(AuthError::AuthExecRun { out, .. }) => {
+            let said = String::from_utf8_lossy(&out.stderr);
+            other(format!("the credential plugin ended with {}; {}", out.status, said.trim()))
+        }
+        Error::Auth(AuthError::AuthExecParse(_)) => {
+            other("the output of the credential plugin is not an ExecCredential")
+        }
+        error => error,
+    }
+}
+
+fn build(config: &Config, proxies: Proxies) -> Result<Client> {
+    let http = holdfast_http::Client::<Body>::new(policy(config, proxies)?);
     let send = tower::service_fn(move |request| {
         let http = http.clone();
         async move { http.send(request).await.map_err(with_remedy) }
     });
     let retries = config.default_retry.then(|| RetryLayer::new(RetryPolicy::server_retry()));
     let service = ServiceBuilder::new()
+        .map_err(|error: BoxError| match error.downcast() {
+            Ok(of_kube) => without_secrets(*of_kube).into(),
+            Err(error) => error,
+        })
         .layer(config.base_uri_layer())
         .option_layer(retries)
         .option_layer(config.auth_layer()?)
@@ -78,8 +114,7 @@ fn build(config: &Config) -> Result<Client> {
     Ok(Client::new(service, &config.default_namespace))
 }
 
-fn policy(config: &Config) -> Result<Policy> {
-    let proxies = config.proxy_url.as_ref().map(|url| Proxies::named(&url.to_string()));
+fn policy(config: &Config, proxies: Proxies) -> Result<Policy> {
     let authorities = match (&config.root_cert_file, &config.root_cert) {
         _ if config.accept_invalid_certs => Authorities::Any,
         (Some(path), _) => Authorities::File(path.clone()),
@@ -91,9 +126,9 @@ fn policy(config: &Config) -> Result<Policy> {
         limits: Limits { lookup: limit, connect: limit },
         read_max: config.read_timeout,
         write_max: config.write_timeout,
-        proxies: proxies.unwrap_or(Ok(Proxies::none())).map_err(|it| Error::Service(it.into()))?,
+        proxies,
         authorities,
-        server_name: config.tls_server_name.clone(),
+        server_name: config.tls_server_name.clone().filter(|it| !it.is_empty()),
         identity: identity::of(config)?,
     })
 }

@@ -78,9 +78,10 @@ impl Shares {
     /// # Errors
     /// There is no Kubernetes configuration.
     pub async fn connect() -> Result<Self, Error> {
-        let mut config = holdfast_kubeclient::infer().await?;
+        let mut access = holdfast_kubeclient::Access::infer().await?;
+        let config = &mut access.config;
         (config.connect_timeout, config.read_timeout) = (Some(REQUEST_MAX), Some(REQUEST_MAX));
-        Ok(Self::new(&holdfast_kubeclient::client(config).await?))
+        Ok(Self::new(&access.client().await?))
     }
 
     fn new(kube: &kube::Client) -> Self {

@@ -2,6 +2,7 @@
 //! from WebSockets to SPDY, which some proxies in front of API servers need.
 
 use crate::error::{Error, Result};
+use holdfast_kubeclient::Access;
 use kube::{
     Client, Config,
     config::{KubeConfigOptions, Kubeconfig},
@@ -42,8 +43,8 @@ impl Kubectl {
     }
 
     async fn client(&self) -> Result<Client> {
-        let mut config = match self.context {
-            None => holdfast_kubeclient::infer().await.map_err(unusable)?,
+        let mut access = match self.context {
+            None => Access::infer().await.map_err(unusable)?,
             Some(_) => {
                 // Only kubectl knows its files, because distributions wrap it. It does not resolve the
                 // relative paths of plugins and tokens for display, so the files are read too.
@@ -54,14 +55,14 @@ impl Kubectl {
                 let shown =
                     Config::from_custom_kubeconfig(shown, &options).await.map_err(unusable)?;
                 let read = Config::from_kubeconfig(&options).await.ok();
-                let config = read.filter(|it| it.cluster_url == shown.cluster_url).unwrap_or(shown);
-                holdfast_kubeclient::with_proxy_of_kubectl(config, &clusters)
+                let read = read.filter(|it| it.cluster_url == shown.cluster_url);
+                Access::new(read.unwrap_or(shown), &clusters).map_err(unusable)?
             }
         };
         if let Some(namespace) = &self.namespace {
-            config.default_namespace.clone_from(namespace);
+            access.config.default_namespace.clone_from(namespace);
         }
-        holdfast_kubeclient::client(config).await.map_err(unusable)
+        access.client().await.map_err(unusable)
     }
 
     async fn view(&self, options: &[&str]) -> Result<Kubeconfig> {

@@ -122,6 +122,7 @@ use Outcome::{Direct, Proxied, Says};
 table! {
     a_name_from_dns: USUAL => all(Direct);
     plain_http: Situation { certificate: None, ..USUAL } => all(Direct);
+    a_name_with_capitals: Situation { host: "N0.Test", certificate: None, ..USUAL } => all(Direct);
     an_ipv4_address: Situation { host: "127.0.0.2", ..USUAL } => all(Direct);
     an_ipv6_address: Situation { host: "[::1]", ..USUAL } => all(Direct);
     a_name_from_the_hosts_file_while_dns_fails:
@@ -132,6 +133,9 @@ table! {
         => all(Direct);
     a_name_from_a_module_after_dns:
         Situation { host: "module.test", sources: "files dns table", ..USUAL } => all(Direct);
+    an_ipv6_name_behind_a_module_on_an_ipv4_host:
+        Situation { hosts_file: "::1 six.test", host: "six.test", sources: "files table dns", ..USUAL }
+        => all(Direct);
     a_name_from_dns_behind_a_module: Situation { sources: "files table dns", ..USUAL }
         => all(Direct);
     ipv6_is_dropped:
@@ -178,6 +182,8 @@ table! {
     } => https(Says("subjectAltName"));
     a_client_certificate_of_version_1: Situation { identity: Identity::Old, ..USUAL }
         => |client| (client == Client::Kubernetes).then_some(Direct);
+    a_missing_client_certificate: Situation { identity: Identity::Old, ..USUAL }
+        => |client| (client == Client::Vault).then_some(Says("does not accept this client"));
     a_client_certificate_from_a_plugin: Situation { identity: Identity::Plugin, ..USUAL }
         => |client| (client == Client::Kubernetes).then_some(Direct);
 
@@ -204,7 +210,7 @@ table! {
     } => outward(Proxied);
     a_host_is_excluded_from_the_proxy: Situation {
         proxy: Some(ProxyKind::Http),
-        variables: &[("HTTPS_PROXY", "http://user:hush@PROXY"), ("NO_PROXY", "a.example,.test")],
+        variables: &[("HTTPS_PROXY", "http://user:hush@PROXY"), ("NO_PROXY", "a.example, test,")],
         ..USUAL
     } => all(Direct);
     a_proxy_refuses_the_password: Situation {

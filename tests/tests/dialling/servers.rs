@@ -1,5 +1,6 @@
 //! The servers and proxies at which the clients arrive.
 
+use super::Client;
 use holdfast_tests::{command, tools};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::{
@@ -54,7 +55,7 @@ fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
 /// Writes `authority.pem`, `stranger.pem` and `server.pem`, and returns the server's configuration.
 pub(super) fn issue(dir: &Path, kind: Certificate, demands_identity: bool) -> Arc<ServerConfig> {
     let (issuer, key) = (authority("authority"), KeyPair::generate().unwrap());
-    let names = ["n0.test", "module.test", "127.0.0.2", "::1"].map(str::to_owned);
+    let names = ["n0.test", "module.test", "six.test", "127.0.0.2", "::1"].map(str::to_owned);
     let mut params = CertificateParams::new(names).unwrap();
     if kind == Certificate::Expired {
         params.not_after = rcgen::date_time_ymd(2001, 1, 1);
@@ -184,10 +185,13 @@ fn refuse(stream: &mut dyn Duplex, status: u16) -> io::Result<()> {
     io::copy(stream, &mut io::sink()).map(drop)
 }
 
-/// Notes the first bytes of a request, and refuses it.
+/// Notes the first bytes of a request, and refuses it. A signed request must name the host that the
+/// signature covers, which is in lower case.
 fn receive(mut stream: Box<dyn Duplex>, arrival: Arrival, to: &Sender<Arrival>) -> io::Result<()> {
     bytes(&mut *stream, 4)?;
-    to.send(arrival).map_err(io::Error::other)?;
+    if arrival.port != Client::Bucket as u16 || !head(&mut *stream)?.contains("N0.Test") {
+        to.send(arrival).map_err(io::Error::other)?;
+    }
     refuse(&mut *stream, 403)
 }
 

@@ -57,6 +57,10 @@ struct Service {
 #[async_trait::async_trait]
 impl HttpService for Service {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        // The library signs the normal form of the URL, in which the host has no capitals.
+        let normal = Url::parse(&request.uri().to_string()).ok();
+        let normal = normal.and_then(|it| it.as_str().parse().ok());
+        *request.uri_mut() = normal.ok_or_else(|| refusal("the request's URL is invalid"))?;
         request.headers_mut().entry(header::ACCEPT).or_insert(HeaderValue::from_static("*/*"));
         for _ in 0..=REDIRECTS_MAX {
             if !self.allows_http && request.uri().scheme_str() != Some("https") {
@@ -75,7 +79,9 @@ impl Service {
     /// The kind decides whether the library repeats the request.
     fn failed(&self, error: Error) -> HttpError {
         let kind = match &error {
-            Error::Dial(DialError { step: Step::Certificate(_), .. }) => HttpErrorKind::Unknown,
+            Error::Dial(DialError { step: Step::Certificate(_) | Step::Identity, .. }) => {
+                HttpErrorKind::Unknown
+            }
             // The request's deadline would end a second attempt, and hide which step has failed.
             Error::Dial(DialError { cause, .. })
                 if cause.kind() == io::ErrorKind::TimedOut && self.limit >= CONNECT_MAX =>
