@@ -32,7 +32,7 @@ impl ClaimReader {
     /// # Errors
     /// There is no Kubernetes configuration.
     pub async fn connect() -> Result<Self, Error> {
-        Ok(Self { kube: kube::Client::try_default().await? })
+        Ok(Self { kube: holdfast_kubeclient::connect().await? })
     }
 
     /// Whether the claim for which the provisioner creates `volume` is known to be that of a generic
