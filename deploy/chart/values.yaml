@@ -72,8 +72,6 @@ compute:
   # Whether these nodes can reach only their own volumes: true, false or auto. With auto, `helm install` restricts
   # them, and an upgrade changes nothing. Argo CD and `helm template` need true. See docs/restricted-nodes.md.
   restricted: auto
-  # The annotations of restricted pods. Of `node.podAnnotations`, they get only those of Multus.
-  podAnnotations: {}
   resources:
     requests: {cpu: 100m, memory: 256Mi}
 

@@ -8,7 +8,12 @@ metadata: {{- include "holdfast.metadata" (list . "restricted") | nindent 2 }}
 {{- fail "restricted nodes do not serve NVMe; choose another devices.kind, or set compute.restricted=false" }}
 {{- end }}
 {{- $standby := ne (toString .Values.node.standby) "false" }}
-{{- $networks := pick (.Values.node.podAnnotations | default dict) "k8s.v1.cni.cncf.io/networks" "v1.multus-cni.io/default-network" }}
+{{- $inherited := dict }}
+{{- range $key, $value := .Values.node.podAnnotations }}
+{{- if not (regexMatch `(?i)vault|openbao|identity|(^|[./])iam[./]` $key) }}
+{{- $_ := set $inherited $key $value }}
+{{- end }}
+{{- end }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -29,7 +34,7 @@ metadata: {{- include "holdfast.metadata" (list . "restricted") | nindent 2 }}
       message: holdfast-restricted may request a token only for its own machine
 ---
 # These pods get no Secret, no cloud identity, and none of `node.settings` and `node.env`, which can hold secrets.
-# An annotation can ask a webhook for credentials, so they inherit only those that attach the replication network.
+# An annotation can ask a webhook for credentials, so they inherit none that concerns Vault or a cloud identity.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "holdfast.metadata" (list . "compute") | nindent 2 }}
@@ -42,7 +47,7 @@ spec:
   template:
     metadata:
       labels: {{ merge (include "holdfast.labels" "compute" | fromYaml) (.Values.node.podLabels | default dict) | toJson }}
-      annotations: {{ merge (include "holdfast.nodeAnnotations" . | fromYaml) ((.Values.compute).podAnnotations | default dict) $networks | toJson }}
+      annotations: {{ merge (include "holdfast.nodeAnnotations" . | fromYaml) $inherited | toJson }}
     spec:
       {{- include "holdfast.machinePod" . | nindent 6 }}
       affinity: {{- include "holdfast.offStorage" . | nindent 8 }}

@@ -67,9 +67,9 @@ func TestRestrictedMachinesGetNoSecret(t *testing.T) {
 	}
 }
 
-func TestRestrictedPodsInheritOnlyTheAnnotationOfTheirNetwork(t *testing.T) {
+func TestRestrictedPodsInheritNoAnnotationThatAsksForCredentials(t *testing.T) {
 	t.Parallel()
-	_, pods := render(t, "--values="+deploy+"/values/vault.yaml", "node.selector.a=x", "compute.restricted=true", "compute.podAnnotations.own=x",
+	_, pods := render(t, "--values="+deploy+"/values/vault.yaml", "node.selector.a=x", "compute.restricted=true", "node.podAnnotations.own=x",
 		`node.podAnnotations.iam\.amazonaws\.com/role=backups`, `node.podAnnotations.k8s\.v1\.cni\.cncf\.io/networks=storage`)
 	wanted := []string{"csi.holdfast.internal/feature-level", "k8s.v1.cni.cncf.io/networks", "kubectl.kubernetes.io/default-container", "own"}
 	if found := slices.Sorted(maps.Keys(pods["compute"].Annotations)); !slices.Equal(found, wanted) {

@@ -61,7 +61,7 @@ func TestChartAndExamplesFitTheSchemas(t *testing.T) {
 			"networkPolicy.defaultDeny=true", "networkPolicy.apiFrom[0].podSelector.matchLabels.a=b", "storageClasses.two.parameters.replicas=2", "storageClasses.bare.default=true"},
 		{"node.nvme=true", "devices.kind=nvme", "node.ioUring=false", "node.standby=false", "devices.restartPods=false", "guard.enabled=false", "networkPolicy.enabled=false", "controller.lostNodes=leave", "controller.forgetAfter=never", "storageClasses.holdfast=null"},
 		{"node.selector.a=b", "node.pools.fast.tags={ssd}", "node.replicationSubnet=10.10.0.0/16", "compute=null"},
-		{"node.selector.a=b", "compute.restricted=true", "node.podAnnotations=null", "compute.podAnnotations=null"},
+		{"node.selector.a=b", "compute.restricted=true", "node.podAnnotations=null"},
 		// `helm upgrade --reuse-values` of a released chart lacks the newer values.
 		{"tokenSecret=mine", "secure=null", "devices.trimEvery=null", "shares=null", "encryption=null", "seLinuxType=null", "node.podLabels=null", "node.podAnnotations=null", "node.env=null", "controller.forgetAfter=null", "controller.lostNodes=out-of-service"},
 	}
