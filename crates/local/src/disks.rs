@@ -10,7 +10,7 @@ mod probe;
 mod setup;
 pub mod wiped;
 
-pub use contents::Contents;
+pub use contents::{Contents, device_capacity_bytes};
 pub use division::{parts_of_new, planned_parts};
 pub use inventory::{DiskInventory, UnopenedDisk};
 pub use prepare::{

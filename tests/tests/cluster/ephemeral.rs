@@ -192,6 +192,42 @@ fn only_an_empty_medium_counts_as_wiped() {
 }
 
 #[test]
+fn an_empty_device_of_another_size_that_takes_the_name_of_a_disk_is_no_wipe() {
+    let cluster = &Cluster::temporary(Setup { nodes: 1, ..Setup::three() });
+    let [intact, wiped] = ["a", "b"].map(|name| device(cluster, name));
+    let other = LoopDevice::new(&cluster.root().join("c"), 320 << 20).unwrap();
+    let name = cluster.root().join("name");
+    let boot_with = |device: &LoopDevice| {
+        let _ = fs::remove_file(&name);
+        symlink(device.path(), &name).unwrap();
+        start_with_disks(cluster, &[&name, wiped.path()]);
+    };
+    boot_with(&intact);
+    until_disks(cluster, 2, 0);
+    cluster.run_at(0, &format!("disk tag {} written", name.display()));
+    cluster.create_volume(&["--size", "8MiB", "--tags", "written"]).unwrap();
+    write(cluster, 0, 0..8, 7);
+    cluster.run_at(0, "volume detach demo");
+    cluster.run_at(0, "volume delete demo --trash 1d");
+    cluster.stop(0).unwrap();
+
+    tools::succeed(&mut command!("blkdiscard", "--force", wiped.path())).unwrap();
+    boot_with(&other);
+    // Both paths are inspected together, several times before the wiped disk is removed.
+    soon("the removal", || cluster.run_at(0, "events").contains("no volume needs it"));
+    let events = cluster.run_at(0, "events");
+    assert_eq!(events.matches("was wiped, so").count(), 1, "{events}");
+    cluster.stop(0).unwrap();
+
+    boot_with(&intact);
+    until_disks(cluster, 2, 0);
+    cluster.run_at(0, "volume undelete demo");
+    cluster.attach(0).unwrap();
+    assert_eq!(read(cluster, 0, 0..8), [7; 8]);
+    cluster.stop(0).unwrap();
+}
+
+#[test]
 fn a_device_that_returns_under_another_name_replaces_its_predecessor() {
     let cluster =
         &Cluster::temporary(Setup { nodes: 1, ..Setup::three().with(["--tag", "ephemeral"]) });

@@ -1,7 +1,8 @@
 //! Finds out what is at the path of a disk that has not opened, and changes nothing there.
 
-use super::{check_new_disk, is_device_name, signatures};
+use super::{DiskSize, check_new_disk, is_device_name, signatures};
 use crate::{
+    config::DiskConfig,
     data_dir::if_found,
     disk_format::check_device,
     known_disks::{KnownDisks, is_blank},
@@ -34,6 +35,14 @@ impl Contents {
     pub fn at(path: &Path, known: &KnownDisks) -> Self {
         inspect(path, known).unwrap_or(Self::Unreadable)
     }
+}
+
+/// The capacity that a disk would have on a device, which is 0 if the device is unreadable. A directory
+/// has `None`, because a new file system may differ in size. This call blocks.
+#[must_use]
+pub fn device_capacity_bytes(config: &DiskConfig) -> Option<u64> {
+    let is_device = fs::metadata(&config.path).is_ok_and(|it| !it.is_dir());
+    is_device.then(|| DiskSize::of(config).map_or(0, |it| it.capacity_bytes))
 }
 
 fn inspect(path: &Path, known: &KnownDisks) -> io::Result<Contents> {

@@ -50,6 +50,16 @@ pub struct UnopenedPath {
     pub known: Option<DriveId>,
     /// `None` until an inspection has finished.
     pub contents: Option<Contents>,
+    /// The capacity that a disk would have there, if the path is a device.
+    pub device_capacity_bytes: Option<u64>,
+}
+
+impl UnopenedPath {
+    /// Device names can change at a boot, and a wipe keeps the size. A device of another size therefore
+    /// says nothing about `drive`.
+    fn may_be_medium_of(&self, drive: &Drive) -> bool {
+        self.device_capacity_bytes.is_none_or(|bytes| bytes == drive.capacity_bytes)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +90,9 @@ pub fn plan(catalogue: &Catalogue, seen: &Observation) -> Vec<Step> {
             // The disk exists, so the disk monitor or an operator will open it.
         } else if !is_marked {
             let is_empty = seen.unopened.get(Path::new(&drive.path)).is_some_and(|it| {
-                it.known == Some(drive.id) && it.contents == Some(Contents::Empty)
+                it.known == Some(drive.id)
+                    && it.contents == Some(Contents::Empty)
+                    && it.may_be_medium_of(drive)
             });
             let is_wipe = is_empty && seen.is_declared(catalogue, drive);
             steps.extend(is_wipe.then_some(Step::Mark(drive.id)));
@@ -105,7 +117,8 @@ fn replace(catalogue: &Catalogue, seen: &Observation, old: &Drive) -> Option<Ste
     // A later disk at this path needs its own mark, unless it was wiped before its registration.
     let is_own = place.known.is_some_and(|it| it == old.id || catalogue.drive(it).is_none());
     let is_empty = matches!(place.contents, Some(Contents::Empty | Contents::Leftovers));
-    (is_own && is_empty && seen.is_declared(catalogue, old)).then_some(Step::Format(old.id))
+    (is_own && is_empty && place.may_be_medium_of(old) && seen.is_declared(catalogue, old))
+        .then_some(Step::Format(old.id))
 }
 
 fn retire(catalogue: &Catalogue, drive: DriveId) -> Vec<Step> {

@@ -127,16 +127,19 @@ impl WipedDisks {
     /// Inspects all unopened paths while an ephemeral disk is absent, because it may be at any of them.
     fn inspect(&mut self, catalogue: &Catalogue) {
         let is_needed = self.declared(catalogue).any(|it| !self.seen.open.contains_key(&it.id));
-        for (path, place) in &mut self.seen.unopened {
+        for disk in self.handles.disks.unopened() {
+            let path = &disk.config.path;
+            let Some(place) = self.seen.unopened.get_mut(path) else { continue };
             if !is_needed || self.formats.contains(path) {
                 place.contents = None;
                 continue;
             }
-            let (at, known) = (path.clone(), self.handles.known_disks.clone());
+            let (at, known) = (disk.config.clone(), self.handles.known_disks.clone());
             // The list of known disks is locked while the data directory hangs.
             let inspect = move || UnopenedPath {
-                known: known.at(&at),
-                contents: Some(Contents::at(&at, &known)),
+                known: known.at(&at.path),
+                contents: Some(Contents::at(&at.path, &known)),
+                device_capacity_bytes: disks::device_capacity_bytes(&at),
             };
             self.inspections
                 .start(path.clone(), async { spawn_blocking(inspect).await.unwrap_or_default() });

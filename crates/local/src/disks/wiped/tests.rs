@@ -156,8 +156,9 @@ impl World {
             } else {
                 let contents =
                     it.obstacle.or(it.holds.map(Contents::Disk)).or(Some(Contents::Empty));
-                seen.unopened
-                    .insert(it.path.clone(), UnopenedPath { known: Some(it.known), contents });
+                let place =
+                    UnopenedPath { known: Some(it.known), contents, device_capacity_bytes: None };
+                seen.unopened.insert(it.path.clone(), place);
             }
         }
         seen
@@ -276,7 +277,11 @@ fn without_disk() -> (World, Observation, DriveId) {
 #[test]
 fn a_disk_that_turns_up_at_another_path_is_not_wiped() {
     let (mut world, mut seen, old) = without_disk();
-    let holding = |contents| UnopenedPath { known: Some(old), contents: Some(contents) };
+    let holding = |contents| UnopenedPath {
+        known: Some(old),
+        contents: Some(contents),
+        device_capacity_bytes: Some(1 << 40),
+    };
     seen.unopened.insert("/dev/a".into(), holding(Contents::Empty));
     assert_eq!(plan(&world.catalogue, &seen), [Step::Mark(old)]);
     seen.unopened.insert("/dev/b".into(), holding(Contents::Disk(old)));
@@ -286,6 +291,23 @@ fn a_disk_that_turns_up_at_another_path_is_not_wiped() {
     assert_eq!(plan(&world.catalogue, &seen), []);
     seen.open.insert(old, "/dev/b".into());
     assert_eq!(plan(&world.catalogue, &seen), [Step::Unmark(old)]);
+}
+
+#[test]
+fn an_empty_device_of_another_size_is_neither_marked_nor_formatted() {
+    let (mut world, mut seen, old) = without_disk();
+    for step in [Step::Mark(old), Step::Format(old)] {
+        for (bytes, expected) in [(1 << 39, vec![]), (1 << 41, vec![]), (1 << 40, vec![step])] {
+            let place = UnopenedPath {
+                known: Some(old),
+                contents: Some(Contents::Empty),
+                device_capacity_bytes: Some(bytes),
+            };
+            seen.unopened.insert("/dev/a".into(), place);
+            assert_eq!(plan(&world.catalogue, &seen), expected);
+        }
+        step.commands(&world.catalogue).into_iter().for_each(|it| world.apply(it));
+    }
 }
 
 #[test]
