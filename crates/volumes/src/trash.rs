@@ -33,7 +33,6 @@ enum Evidence<'a> {
     Request,
     Expiry,
     CatalogueLimit,
-    Wipe,
     Space(&'a gate::Demand),
 }
 
@@ -63,7 +62,6 @@ pub(crate) async fn purge(
         Evidence::Request => "on request".to_owned(),
         Evidence::Expiry => "because it has expired".to_owned(),
         Evidence::CatalogueLimit => "early, because the catalogue is nearly full".to_owned(),
-        Evidence::Wipe => "early, because its ephemeral disks were wiped".to_owned(),
         Evidence::Space(demand) => format!("early, because {}", cause(cluster, demand)),
     };
     let catalogue = cluster.catalogue();
@@ -80,11 +78,6 @@ pub fn record_purge(cluster: &Cluster, volume: &Volume, cause: &str) {
     let Volume { id, name, .. } = volume;
     tracing::info!(volume = %id, %name, "purged from the trash {cause}");
     cluster.events.record(format!("volume {name}: purged from the trash {cause}; its id was {id}"));
-}
-
-/// Purges a volume whose last copy was on a wiped disk (ADR 0135).
-pub async fn purge_wiped(cluster: &Cluster, volume: &Volume) -> Result<(), ProposeError> {
-    purge(cluster, volume, Grounds(Evidence::Wipe)).await
 }
 
 /// The disk that the repair controller last asked to make room for each volume, and when.

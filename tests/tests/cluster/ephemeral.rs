@@ -91,7 +91,6 @@ fn a_volume_on_ephemeral_disks_is_named_before_and_after_its_loss_and_the_remedi
     let replicas = replica_ids(&wait_healthy(cluster, 0, 3));
     wipe(cluster, &[0, 1, 2]);
     until_disks(cluster, 3, 3);
-    soon("the purge", || cluster.run_at(0, "events").contains("its ephemeral disks were wiped;"));
     let lost = condition(cluster, "demo", "has lost its data");
     assert_eq!(replica_ids(&cluster.show_at(0, "volume show demo")), replicas);
     let advice = cluster.ask(0, "explain").out.to_lowercase();
@@ -101,6 +100,14 @@ fn a_volume_on_ephemeral_disks_is_named_before_and_after_its_loss_and_the_remedi
     cluster.run_at(0, "backup restore demo --wait");
     cluster.attach(0).unwrap();
     assert_eq!(read(cluster, 0, 0..8), [7; 8]);
+
+    // Only the operator knows that the disks of the volume in the trash will not return.
+    until_disks(cluster, 3, 3);
+    let status = cluster.show_at(0, "status");
+    let remedies = items(&status["conditions"]).filter_map(|it| it["remedy"].as_str());
+    let mut commands = remedies.flat_map(|it| it.split('`'));
+    let purge = commands.find(|it| it.starts_with("holdfast volume purge"));
+    cluster.run_at(0, &purge.unwrap_or_else(|| panic!("{status}"))["holdfast ".len()..]);
     until_disks(cluster, 3, 0);
 }
 

@@ -6,24 +6,19 @@
 //! 1. The catalogue marks the old disk as wiped. The mark is withdrawn if that disk opens again.
 //! 2. The node formats the medium, which checks once more that it is empty.
 //! 3. The new disk gets the settings of the old one.
-//! 4. The old disk leaves the catalogue when it holds no voter. Only this step, and the purge of a
-//!    deleted volume that has no other copy, cannot be undone.
+//! 4. The old disk leaves the catalogue when it holds no voter. Only this step cannot be undone. Nothing
+//!    is purged for it, because an empty medium may be another one than that of the old disk.
 
 #[cfg(test)]
 mod tests;
 
 use super::{
     Contents,
-    ephemeral::{
-        AWAITING_TAG, EPHEMERAL_TAG, WIPED_TAG, awaits_replacement, depends_on, has_tag, is_wiped,
-    },
+    ephemeral::{AWAITING_TAG, EPHEMERAL_TAG, WIPED_TAG, awaits_replacement, has_tag, is_wiped},
 };
 use crate::PlacementConfig;
-use holdfast_meta::{
-    Catalogue, Command, Drive, LifecyclePhase, TagOwner, Tags, Volume,
-    repair_controller::trash::may_free_nothing,
-};
-use holdfast_types::{DriveId, NodeId, VolumeId};
+use holdfast_meta::{Catalogue, Command, Drive, LifecyclePhase, TagOwner, Tags, Volume};
+use holdfast_types::{DriveId, NodeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
@@ -72,8 +67,6 @@ pub enum Step {
     Format(DriveId),
     /// Gives the settings of a wiped disk to its replacement, if it has one.
     HandOver { old: DriveId, new: Option<DriveId> },
-    /// Purges a volume in the trash whose data was wiped.
-    Purge(VolumeId),
     /// Takes a wiped disk out of the catalogue.
     Remove(DriveId),
 }
@@ -121,23 +114,11 @@ fn replace(catalogue: &Catalogue, seen: &Observation, old: &Drive) -> Option<Ste
         .then_some(Step::Format(old.id))
 }
 
-fn retire(catalogue: &Catalogue, drive: DriveId) -> Vec<Step> {
-    let has_voter = |it: &&Volume| {
+fn retire(catalogue: &Catalogue, drive: DriveId) -> Option<Step> {
+    let has_voter = |it: &Volume| {
         it.phase == LifecyclePhase::Active && it.voters().any(|copy| copy.disk.drive() == drive)
     };
-    let mut users = catalogue.volumes_on_drive(drive).filter(has_voter).peekable();
-    if users.peek().is_none() {
-        return vec![Step::Remove(drive)];
-    }
-    let is_replaced = |id| {
-        is_wiped(catalogue, id) && catalogue.drive(id).is_some_and(|it| !awaits_replacement(it))
-    };
-    // Only an operator may purge a held volume, and a purge does not release the replicas of snapshots.
-    let is_expendable = |it: &Volume| {
-        it.trash_term().is_some() && !it.is_unconfirmed() && !may_free_nothing(catalogue, it.id)
-    };
-    let lost = users.filter(|it| is_expendable(it) && depends_on(it, is_replaced));
-    lost.map(|it| Step::Purge(it.id)).collect()
+    (!catalogue.volumes_on_drive(drive).any(has_voter)).then_some(Step::Remove(drive))
 }
 
 /// A cloud may give a restarted machine devices with other serial numbers, and so with other paths. A
@@ -180,7 +161,7 @@ impl Observation {
 }
 
 impl Step {
-    /// The step's changes of the catalogue, in order. A format has none, and the trash makes the purge.
+    /// The step's changes of the catalogue, in order. A format has none.
     #[must_use]
     pub fn commands(self, catalogue: &Catalogue) -> Vec<Command> {
         let tags = |all: &[&str]| Tags::from_iter(all.iter().flat_map(|it| it.parse()));
@@ -205,7 +186,7 @@ impl Step {
                 all
             }
             Self::Remove(drive) => vec![Command::RemoveDisk { drive }],
-            Self::Format(_) | Self::Purge(_) => Vec::new(),
+            Self::Format(_) => Vec::new(),
         }
     }
 }

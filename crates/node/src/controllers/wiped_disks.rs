@@ -16,7 +16,6 @@ use holdfast_local::{
 };
 use holdfast_meta::{Catalogue, Drive, ProposeError};
 use holdfast_types::DriveId;
-use holdfast_volumes::trash;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -201,11 +200,6 @@ impl WipedDisks {
                 handles.cluster.events.record(format!("disk {}: {event}", path(new)));
             }
             Step::HandOver { new: None, .. } => {}
-            Step::Purge(volume) => {
-                if let Some(volume) = catalogue.volume(volume) {
-                    trash::purge_wiped(&handles.cluster, volume).await?;
-                }
-            }
             Step::Remove(drive) => handles.forget(drive, path(drive)),
         }
         Ok(())

@@ -3,7 +3,7 @@
 
 use super::*;
 use holdfast_meta::{DiskSpec, FillLimits, NewVolume, NodeSpec, ReplicaMember, TrashChange};
-use holdfast_types::{HistoryId, ReplicaId};
+use holdfast_types::{HistoryId, ReplicaId, VolumeId};
 
 const SEEDS: u64 = 500;
 const ME: NodeId = NodeId::from_u128(1);
@@ -124,7 +124,7 @@ impl World {
         if kind == 2 {
             self.apply(Command::Trash(TrashChange::SetTerm(id, None)));
         }
-        self.kept.extend((kind != 1).then_some(id));
+        self.kept.push(id);
     }
 
     /// Starts the node, which opens what it finds.
@@ -172,12 +172,6 @@ impl World {
         for step in &steps {
             let name = match *step {
                 Step::Format(old) if burn() => self.format(old),
-                Step::Purge(volume) if burn() => {
-                    let version = catalogue.volume(volume).unwrap().trash_version;
-                    let snapshots = Vec::new();
-                    self.apply(Command::Trash(TrashChange::Purge { volume, version, snapshots }));
-                    "purge"
-                }
                 Step::Remove(_) => "remove",
                 _ => "other",
             };
@@ -262,7 +256,7 @@ fn only_a_wiped_ephemeral_disk_is_replaced_and_it_keeps_its_settings() {
         world.check_outcome();
         steps.append(&mut world.steps);
     }
-    assert_eq!(steps, ["format", "other", "purge", "remove"].into());
+    assert_eq!(steps, ["format", "other", "remove"].into());
 }
 
 /// A node whose one disk at `/dev/a` is ephemeral and has not opened.
