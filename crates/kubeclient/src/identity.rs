@@ -1,10 +1,24 @@
-//! Loads the client certificate of a kubeconfig.
+//! Loads the credentials of a kubeconfig.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_http::Identity;
 use kube::{Config, Error, Result, client::ConfigExt as _};
 use secrecy::ExposeSecret as _;
 use std::{fs, io};
+
+/// No path of a key is this long, so a longer one is probably the key itself, and is not shown.
+const SHOWN_PATH_BYTES_MAX: usize = 200;
+
+/// Strips white space from the token, as kubectl does. `kube` panics on one that no header can hold.
+pub(crate) fn trim_token(config: &mut Config) -> Result<()> {
+    let Some(token) = &mut config.auth_info.token else { return Ok(()) };
+    let trimmed = token.expose_secret().trim().to_owned();
+    if trimmed.chars().any(char::is_control) {
+        return Err(Error::Service("the kubeconfig's token must be one line of text".into()));
+    }
+    *token = trimmed.into();
+    Ok(())
+}
 
 /// Blocks while it reads files or runs the credential plugin, whose certificate takes precedence.
 pub(crate) fn of(config: &Config) -> Result<Option<Identity>> {
@@ -33,7 +47,8 @@ fn load(encoded: Option<&str>, path: Option<&str>) -> io::Result<Option<Vec<u8>>
             STANDARD.decode(encoded).map(Some).map_err(|_| io::Error::other("it is not base64"))
         }
         [None, Some(path)] => {
-            fs::read(path).map(Some).map_err(|it| io::Error::other(format!("{path}: {it}")))
+            let shown = if path.len() > SHOWN_PATH_BYTES_MAX { "its file" } else { path };
+            fs::read(path).map(Some).map_err(|it| io::Error::other(format!("{shown}: {it}")))
         }
         [None, None] => Ok(None),
     }

@@ -56,11 +56,12 @@ impl Access {
         let entries: Vec<_> =
             entries.filter(|it| parse(&it.server).as_ref() == Some(&config.cluster_url)).collect();
         // `kube` has taken `proxy_url` from the entry, or else from the environment.
-        let is_named = entries.iter().any(|it| parse(&it.proxy_url) == config.proxy_url);
-        let proxies = match &config.proxy_url {
+        let named = entries.iter().find(|it| parse(&it.proxy_url) == config.proxy_url);
+        // The parsed URL has lost whatever followed a `#` in its password.
+        let proxies = match named.and_then(|it| it.proxy_url.as_ref()).filter(|it| !it.is_empty()) {
             _ if entries.is_empty() => Proxies::none(),
-            Some(url) if is_named => Proxies::named(&url.to_string()).map_err(other)?,
-            _ => Proxies::of_kubectl(),
+            Some(url) => Proxies::named(url).map_err(other)?,
+            None => Proxies::of_kubectl(),
         };
         Ok(Self { config, proxies })
     }
@@ -71,7 +72,7 @@ impl Access {
     /// The credentials cannot be loaded.
     pub async fn client(self) -> Result<Client> {
         // A credential plugin is a program, which may wait for a login.
-        let built = tokio::task::spawn_blocking(move || build(&self.config, self.proxies)).await;
+        let built = tokio::task::spawn_blocking(move || build(self.config, self.proxies)).await;
         built.map_err(other)?.map_err(without_secrets)
     }
 }
@@ -94,7 +95,9 @@ fn without_secrets(error: Error) -> Error {
     }
 }
 
-fn build(config: &Config, proxies: Proxies) -> Result<Client> {
+fn build(mut config: Config, proxies: Proxies) -> Result<Client> {
+    identity::trim_token(&mut config)?;
+    let config = &config;
     let http = holdfast_http::Client::<Body>::new(policy(config, proxies)?);
     let send = tower::service_fn(move |request| {
         let http = http.clone();

@@ -393,8 +393,18 @@ fn a_lost_node_leaves_with_the_trash_that_only_it_holds() {
     rig.refuses(&remove, "formerly plain");
     assert_eq!(rig.names(DELETED), all);
 
-    // The removal waits for the volume that can go on without the node, and purges nothing until then.
+    // A node that only restarts is not lost.
     rig.run(&format!("node drain {lost} --no-wait"));
+    std::thread::scope(|threads| {
+        let removal = threads.spawn(|| rig.refuses(&force, "formerly plain"));
+        std::thread::sleep(std::time::Duration::from_secs(5));
+        assert!(!removal.is_finished(), "the removal has not waited for the node");
+        rig.start(2).unwrap();
+    });
+    assert_eq!(rig.names(DELETED), all);
+    rig.stop(2).unwrap();
+
+    // The removal waits for the volume that can go on without the node, and purges nothing until then.
     WAIT.until("the removal", || {
         assert_eq!(rig.names(DELETED), all);
         rig.try_run(&force).code == 0

@@ -239,7 +239,11 @@ impl Location {
         let proxies = match self.proxy.as_deref().map(|it| (is_http(it), Proxies::named(it))) {
             None => Proxies::of_environment(),
             Some((true, Ok(named))) => named,
-            Some(_) => return unusable("a proxy is http://HOST[:PORT] or https://HOST[:PORT]"),
+            Some(_) => {
+                return unusable(
+                    "a proxy is http://HOST[:PORT] or https://HOST[:PORT]; percent-encode any #, /, ? or \\ in its password",
+                );
+            }
         };
         let added = self.ca_certificates.as_ref().map_or(Ok(Vec::new()), |pem| {
             holdfast_http::certificates(pem.as_bytes())

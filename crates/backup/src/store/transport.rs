@@ -22,7 +22,14 @@ pub(super) const CUT_OFF: &str = "the response body was cut off";
 /// The number of redirects that one request follows.
 const REDIRECTS_MAX: usize = 10;
 /// The headers that a redirect does not take to another server.
-const PRIVATE_HEADERS: [&str; 3] = ["authorization", "host", "x-amz-security-token"];
+const PRIVATE_HEADERS: [&str; 6] = [
+    "authorization",
+    "host",
+    "x-amz-security-token",
+    "x-amz-s3session-token",
+    "x-aws-ec2-metadata-token",
+    "x-identity-header",
+];
 
 /// The way to one target, and to the services that issue its credentials.
 #[derive(Debug)]

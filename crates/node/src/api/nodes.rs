@@ -9,15 +9,21 @@ use holdfast_cluster::{
     api::errors,
     security::{self, key_rotation},
 };
-use holdfast_meta::{Command, LifecyclePhase, SchedulingState, SecurityChange, WriteOff};
+use holdfast_meta::{Command, LifecyclePhase, Removal, SchedulingState, SecurityChange, WriteOff};
 use holdfast_types::NodeId;
 use holdfast_volumes::trash::record_purge;
 use plan::{Refusal, Step};
-use std::time::Duration;
-use tokio::{sync::watch, time::timeout};
+use std::time::{Duration, Instant};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 /// Longest wait for a node to have joined.
 const JOIN_MAX: Duration = Duration::from_secs(30);
+/// A removal purges a node's trash only after this much silence, which outlasts a stall or a restart.
+const LOST_AFTER: Duration = Duration::from_secs(30);
+const LOST_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Joins the cluster that `join.seed` is part of.
 pub(super) async fn join(
@@ -53,7 +59,7 @@ pub(super) async fn remove(context: &NodeContext, name: &str, force: bool) -> Ap
     let had_tokens = !tokens.is_empty();
     apply(context, tokens).await?;
     let down = match plan::holder_of_trash(&cluster.catalogue(), name) {
-        Some(node) if force && !is_running(cluster, node).await => Some(node),
+        Some(node) if force && stays_silent(cluster, node).await => Some(node),
         _ => None,
     };
     // The node may have returned with its token meanwhile.
@@ -63,6 +69,19 @@ pub(super) async fn remove(context: &NodeContext, name: &str, force: bool) -> Ap
 
 async fn is_running(cluster: &Cluster, node: NodeId) -> bool {
     node == cluster.me.id || cluster.summary(node).await.is_ok()
+}
+
+/// Whether `node` has not answered for [`LOST_AFTER`]. This waits for the rest of that time.
+async fn stays_silent(cluster: &Cluster, node: NodeId) -> bool {
+    let began = Instant::now();
+    while !is_running(cluster, node).await {
+        let known = Duration::from_millis(cluster.silent_ms(node).await.unwrap_or(0));
+        if known.max(began.elapsed()) >= LOST_AFTER {
+            return true;
+        }
+        sleep(LOST_POLL_INTERVAL).await;
+    }
+    false
 }
 
 async fn apply(context: &NodeContext, steps: Vec<Step>) -> ApiResult<()> {
@@ -117,7 +136,11 @@ pub(super) async fn forget_node(context: &NodeContext, name: &str) -> ApiResult<
         return Ok(());
     }
     let node = errors::node(cluster, Some(name))?;
-    let is_running = is_running(cluster, node).await;
+    let purges = cluster.catalogue().plan_write_off(node, Removal::Forgotten).is_some();
+    let is_running = match purges {
+        true => !stays_silent(cluster, node).await,
+        false => is_running(cluster, node).await,
+    };
     let step = plan::forget(&cluster.catalogue(), node, name, is_running);
     apply(context, vec![step.map_err(Refusal::into_error)?]).await
 }

@@ -22,14 +22,14 @@ const STAY_PROTOCOL: u16 = 9;
 #[derive(Debug, Args)]
 pub(crate) struct PurgeArgs {
     /// Name or id of the deleted volume, as `holdfast volume list --deleted` prints it.
-    #[arg(required_unless_present = "selector")]
+    #[arg(required_unless_present_any = ["selector", "dry_run"])]
     name: Option<VolumeName>,
     /// Purge every volume in the trash that has all these labels, such as kubernetes-namespace=ci.
     /// Held volumes stay.
     #[arg(long, value_name = "LABELS", conflicts_with_all = ["name", "if_stay"], value_parser = selector::parse)]
     selector: Option<Selector>,
     /// List the volumes that --selector would purge, and purge nothing.
-    #[arg(long, conflicts_with = "name")]
+    #[arg(long, conflicts_with_all = ["name", "if_stay"], requires = "selector")]
     dry_run: bool,
     /// Require this stay in the trash, which rules out a later deletion of the same volume
     #[arg(long, value_name = "N")]

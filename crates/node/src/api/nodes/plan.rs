@@ -86,7 +86,7 @@ fn listed(catalogue: &Catalogue, name: &str) -> Option<NodeId> {
 }
 
 /// Removes the node with this name or id. `had_tokens` says whether [`tokens_of_absent`] found any.
-/// `down` is a node that has just failed to answer.
+/// `down` is a node that has been silent for long.
 pub(super) fn removal(
     catalogue: &Catalogue,
     me: NodeId,
