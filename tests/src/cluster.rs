@@ -378,10 +378,14 @@ impl Cluster {
     /// Gives every node a new address from its next start on, with the others as its seeds.
     /// `first_address` takes the role of [`Setup::first_address`].
     pub fn move_all(&self, first_address: usize) {
-        for (index, node) in self.nodes.iter().enumerate() {
-            let mut address = node.address.lock().unwrap_or_else(PoisonError::into_inner);
-            *address = loopback(first_address + index);
+        for index in 0..self.nodes.len() {
+            self.move_to(index, loopback(first_address + index));
         }
+    }
+
+    /// Gives a node a new address from its next start on.
+    pub fn move_to(&self, index: usize, address: Ipv4Addr) {
+        *self.nodes[index].address.lock().unwrap_or_else(PoisonError::into_inner) = address;
     }
 
     /// Gives a node another disk from its next start on.

@@ -2,9 +2,9 @@
 
 use super::volume::{read, write};
 use crate::support::demo_cluster;
-use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
+use holdfast_tests::cluster::{COME_UP_MAX, Cluster, PEER_PORT, Setup};
 use holdfast_tests::tools;
-use std::process::Command;
+use std::{net::Ipv4Addr, process::Command, thread::sleep, time::Duration};
 
 /// Writes `fill` to its own block, and checks the blocks of all earlier values.
 fn write_on(cluster: &Cluster, node: usize, fill: u8) {
@@ -35,6 +35,22 @@ fn every_node_comes_back_at_a_new_address_and_serves_its_data() {
     write_on(cluster, 1, 4);
     cluster.identical(1).unwrap();
     cluster.until_status_is_healthy(0);
+}
+
+#[test]
+fn a_node_joins_although_its_new_address_becomes_reachable_late() {
+    let cluster = &Cluster::formed(Setup::three().in_namespaces());
+    let (network, address) = (cluster.network(), Ipv4Addr::new(10, 77, 0, 33));
+    cluster.kill(2).unwrap();
+    let add = ["address", "add", &format!("{address}/24"), "dev", "eth0"];
+    tools::succeed(network.command(2, "ip").args(add)).unwrap();
+    network.drop_at(2, &format!("tcp dport {PEER_PORT}")).unwrap();
+    cluster.move_to(2, address);
+    cluster.start(2).unwrap();
+    // In this time, the probes of the other nodes tell it that they cannot reach it.
+    sleep(Duration::from_secs(10));
+    network.heal().unwrap();
+    (0..3).for_each(|node| cluster.until_status_is_healthy(node));
 }
 
 #[test]

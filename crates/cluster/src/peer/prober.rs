@@ -27,9 +27,9 @@ const TEST_ROUNDS: usize = 3;
 /// An idle compute node checks the MTU of its path to the leader once in this many rounds.
 const IDLE_CHECK_ROUNDS: usize = 10;
 
-/// Keeps the pool's paths up to date. Runs until it is dropped.
-pub async fn probe_paths(links: PeerPool, meta: MetaGroup) {
-    tokio::join!(watch_lateness(&links), run_rounds(&links, &meta));
+/// Keeps the pool's paths up to date, on the node that advertises `here`. Runs until it is dropped.
+pub async fn probe_paths(links: PeerPool, meta: MetaGroup, here: String) {
+    tokio::join!(watch_lateness(&links), run_rounds(&links, &meta, &here));
 }
 
 async fn watch_lateness(links: &PeerPool) {
@@ -42,7 +42,7 @@ async fn watch_lateness(links: &PeerPool) {
     }
 }
 
-async fn run_rounds(links: &PeerPool, meta: &MetaGroup) {
+async fn run_rounds(links: &PeerPool, meta: &MetaGroup, here: &str) {
     for round in 1_usize.. {
         let (next_round, status) = (sleep(ROUND), meta.status());
         let needs_paths = status.leader.is_none() || links.paths.lock().has_suspicion();
@@ -50,7 +50,11 @@ async fn run_rounds(links: &PeerPool, meta: &MetaGroup) {
         let is_check_due = peers.is_empty() && round.is_multiple_of(IDLE_CHECK_ROUNDS);
         announce_faults(links, meta, &peers);
         run_round(links, peers, status.voters).await;
-        let is_isolated = links.paths.lock().is_isolated();
+        // Earlier releases probe a node that has moved at its former address, until it has registered
+        // the new one. It needs Raft for that.
+        let catalogue = meta.catalogue().borrow().clone();
+        let has_moved = catalogue.node(links.identity.node).is_some_and(|me| me.peer != here);
+        let is_isolated = !has_moved && links.paths.lock().is_isolated();
         meta.set_isolated(is_isolated);
         if is_check_due
             && let Some(leader) = leader_of_idle_node(links, meta)
@@ -100,11 +104,13 @@ fn peers(links: &PeerPool, meta: &MetaGroup, needs_paths: bool) -> BTreeMap<Node
     let shares_volume = |node: NodeId| {
         catalogue.volumes_on(me.id).any(|volume| volume.serving_nodes().any(|it| it == node))
     };
+    // The group's membership has the new address of a node that has moved before the catalogue does.
+    let mut members = meta.status().addresses;
     catalogue
         .active_nodes()
         .filter(|node| node.id != me.id && !node.peer.is_empty())
         .filter(|node| !(node.is_compute && me.is_compute) || shares_volume(node.id))
-        .map(|node| (node.id, node.peer.clone()))
+        .map(|node| (node.id, members.remove(&node.id).unwrap_or_else(|| node.peer.clone())))
         .collect()
 }
 

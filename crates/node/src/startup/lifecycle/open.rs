@@ -179,7 +179,8 @@ impl RunningNode {
         let (shard, handler) = (cluster.shard.clone(), self.peer_handler.clone());
         let peers = PeerListener::new(links.clone(), shard, handler, stopped.clone());
         self.tasks.spawn(async move { peers.accept(listener).await });
-        self.tasks.spawn_until(&stopped, peer::probe_paths(links, cluster.meta.clone()));
+        let probes = peer::probe_paths(links, cluster.meta.clone(), cluster.me.peer.clone());
+        self.tasks.spawn_until(&stopped, probes);
     }
 
     fn serve_api(&mut self, listeners: Vec<Listener>) {
