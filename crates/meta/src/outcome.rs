@@ -98,6 +98,7 @@ pub enum Rejected {
     #[error(
         "it holds replicas of {0}; move them first (holdfast node drain, or holdfast disk drain) or, \
          if it is permanently lost, wait until they are served without it (holdfast volume show), \
+         which takes as long as --replace-after, \
          or recover those without a quorum (holdfast volume recover); \
          a volume in the trash can also be purged (holdfast volume purge), which the forced \
          removal of a node that is down does for those that only it holds"

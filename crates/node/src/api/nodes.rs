@@ -9,10 +9,10 @@ use holdfast_cluster::{
     api::errors,
     security::{self, key_rotation},
 };
-use holdfast_meta::{Command, LifecyclePhase, Removal, SchedulingState, SecurityChange, WriteOff};
+use holdfast_meta::{Command, LifecyclePhase, SchedulingState, SecurityChange, WriteOff};
 use holdfast_types::NodeId;
 use holdfast_volumes::trash::record_purge;
-use plan::{Refusal, Step};
+use plan::{Contact, Refusal, Silence, Step};
 use std::time::{Duration, Instant};
 use tokio::{
     sync::watch,
@@ -21,9 +21,8 @@ use tokio::{
 
 /// Longest wait for a node to have joined.
 const JOIN_MAX: Duration = Duration::from_secs(30);
-/// A removal purges a node's trash only after this much silence, which outlasts a stall or a restart.
-const LOST_AFTER: Duration = Duration::from_secs(30);
-const LOST_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between the queries of a node whose trash a removal would purge.
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Joins the cluster that `join.seed` is part of.
 pub(super) async fn join(
@@ -58,30 +57,43 @@ pub(super) async fn remove(context: &NodeContext, name: &str, force: bool) -> Ap
     let tokens = plan::tokens_of_absent(&cluster.catalogue(), name);
     let had_tokens = !tokens.is_empty();
     apply(context, tokens).await?;
-    let down = match plan::holder_of_trash(&cluster.catalogue(), name) {
-        Some(node) if force && stays_silent(cluster, node).await => Some(node),
-        _ => None,
-    };
-    // The node may have returned with its token meanwhile.
-    let steps = plan::removal(&cluster.catalogue(), cluster.me.id, name, force, had_tokens, down);
-    apply(context, steps.map_err(Refusal::into_error)?).await
-}
-
-async fn is_running(cluster: &Cluster, node: NodeId) -> bool {
-    node == cluster.me.id || cluster.summary(node).await.is_ok()
-}
-
-/// Whether `node` has not answered for [`LOST_AFTER`]. This waits for the rest of that time.
-async fn stays_silent(cluster: &Cluster, node: NodeId) -> bool {
-    let began = Instant::now();
-    while !is_running(cluster, node).await {
-        let known = Duration::from_millis(cluster.silent_ms(node).await.unwrap_or(0));
-        if known.max(began.elapsed()) >= LOST_AFTER {
-            return true;
+    let mut queries = Queries::default();
+    loop {
+        let contact = match plan::holder_of_trash(&cluster.catalogue(), name) {
+            Some(node) if force => Some((node, queries.next(cluster, node).await)),
+            _ => None,
+        };
+        // The node may have returned with its token meanwhile.
+        let me = cluster.me.id;
+        let steps = plan::removal(&cluster.catalogue(), me, name, force, had_tokens, contact);
+        if let Some(steps) = steps.map_err(Refusal::into_error)? {
+            return apply(context, steps).await;
         }
-        sleep(LOST_POLL_INTERVAL).await;
     }
-    false
+}
+
+/// The queries that one request makes of a node, for as long as that does not answer.
+#[derive(Default)]
+struct Queries {
+    failed: Option<(NodeId, Silence)>,
+}
+
+impl Queries {
+    async fn next(&mut self, cluster: &Cluster, node: NodeId) -> Contact {
+        let began = Instant::now();
+        if self.failed.is_some() {
+            sleep(QUERY_INTERVAL).await;
+        }
+        // A name can pass to another node.
+        let earlier = self.failed.take().filter(|it| it.0 == node).map(|it| it.1);
+        if node == cluster.me.id || cluster.summary(node).await.is_ok() {
+            return Contact::Answers;
+        }
+        let silence = earlier.unwrap_or_default().and_query(began.elapsed());
+        self.failed = Some((node, silence));
+        let of_leases = Duration::from_millis(cluster.silent_ms(node).await.unwrap_or(0));
+        Contact::SilentFor(silence.proven(of_leases))
+    }
 }
 
 async fn apply(context: &NodeContext, steps: Vec<Step>) -> ApiResult<()> {
@@ -136,13 +148,14 @@ pub(super) async fn forget_node(context: &NodeContext, name: &str) -> ApiResult<
         return Ok(());
     }
     let node = errors::node(cluster, Some(name))?;
-    let purges = cluster.catalogue().plan_write_off(node, Removal::Forgotten).is_some();
-    let is_running = match purges {
-        true => !stays_silent(cluster, node).await,
-        false => is_running(cluster, node).await,
-    };
-    let step = plan::forget(&cluster.catalogue(), node, name, is_running);
-    apply(context, vec![step.map_err(Refusal::into_error)?]).await
+    let mut queries = Queries::default();
+    loop {
+        let contact = queries.next(cluster, node).await;
+        let step = plan::forget(&cluster.catalogue(), node, name, contact);
+        if let Some(step) = step.map_err(Refusal::into_error)? {
+            return apply(context, vec![step]).await;
+        }
+    }
 }
 
 /// Cordons, drains or uncordons a node, which is given by name or id.
