@@ -204,6 +204,7 @@ impl Restore {
 /// A warning, if the trash has a volume of the claim. It names the last one deleted.
 fn in_trash(trash: &[DeletedVolume], record: &Record) -> Option<String> {
     let has_claim = |it: Record| it.namespace == record.namespace && it.claim == record.claim;
-    let last = trash.iter().rfind(|it| Record::from_labels(&it.labels).is_some_and(has_claim))?;
+    let mut with_data = trash.iter().filter(|it| it.has_replicas());
+    let last = with_data.rfind(|it| Record::from_labels(&it.labels).is_some_and(has_claim))?;
     Some(DeletedVolume::restore_warning(&last.name, &last.id, "kubectl holdfast undelete --volume"))
 }

@@ -7,7 +7,7 @@ use holdfast_tests::cluster::{Cluster, Setup, wrapping_key};
 use holdfast_tests::loop_device::LoopDevice;
 use holdfast_tests::{command, tools};
 use serde_json::Value;
-use std::{fs, os::unix::fs::symlink, path::Path};
+use std::{fs, os::unix::fs::symlink, path::Path, thread, time::Duration};
 
 fn wipe(cluster: &Cluster, nodes: &[usize]) {
     nodes.iter().for_each(|node| cluster.stop(*node).unwrap());
@@ -98,12 +98,19 @@ fn a_volume_on_ephemeral_disks_is_named_before_and_after_its_loss_and_the_remedi
 
     assert_eq!(follow(cluster, &lost).len(), 3);
     cluster.run_at(0, "backup restore demo --wait");
+    assert_eq!(cluster.show_at(0, "volume list --deleted")[0]["replicas"], 0);
     cluster.attach(0).unwrap();
     assert_eq!(read(cluster, 0, 0..8), [7; 8]);
 
     // Only the operator knows that the disks of the volume in the trash will not return.
     until_disks(cluster, 3, 3);
+    cluster.run_at(0, "backup create demo --to vault");
+    // A deletion counts as stalled after 20 s.
+    let has_only_notes = |it: &Value| items(&it["conditions"]).all(|it| it["severity"] == "info");
+    cluster.until_at(0, "status", has_only_notes);
+    thread::sleep(Duration::from_secs(25));
     let status = cluster.show_at(0, "status");
+    assert!(has_only_notes(&status), "{status}");
     let remedies = items(&status["conditions"]).filter_map(|it| it["remedy"].as_str());
     let mut commands = remedies.flat_map(|it| it.split('`'));
     let purge = commands.find(|it| it.starts_with("holdfast volume purge"));
@@ -130,6 +137,25 @@ fn a_volume_whose_majority_was_wiped_continues_from_its_durable_replica() {
     cluster.attach(0).unwrap();
     assert_eq!(read(cluster, 0, 0..8), [7; 8]);
     until_disks(cluster, 3, 0);
+}
+
+#[test]
+fn a_wiped_disk_leaves_no_log_on_the_log_disk() {
+    let logs = tempfile::tempdir().unwrap();
+    let options = ["--tag", "ephemeral", "--wal-disk", logs.path().to_str().unwrap()];
+    let cluster = &Cluster::temporary(Setup { nodes: 1, ..Setup::three().with(options) });
+    cluster.start(0).unwrap();
+    let names = || {
+        let all = fs::read_dir(&logs).unwrap().map(|it| it.unwrap().file_name());
+        Vec::from_iter(all.filter(|it| it.to_str().unwrap().starts_with("wal-")))
+    };
+    until_disks(cluster, 1, 0);
+    let old = names();
+    wipe(cluster, &[0]);
+    soon("the new logs alone", || {
+        let new = names();
+        new.len() == old.len() && new.iter().all(|it| !old.contains(it))
+    });
 }
 
 /// Starts the only node with these disks, which are ephemeral except for one called `durable`.

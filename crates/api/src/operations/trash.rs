@@ -121,6 +121,12 @@ pub struct DeletedVolume {
 }
 
 impl DeletedVolume {
+    /// Whether an undelete would return data, as far as the cluster knows.
+    #[must_use]
+    pub fn has_replicas(&self) -> bool {
+        self.replicas != Some(0)
+    }
+
     /// The warning of a restore that passes over the volume `id` in the trash. `undelete` is the
     /// command that takes this id.
     #[must_use]

@@ -2,6 +2,7 @@
 
 use super::{Gauge, MetricSources, MetricsPage};
 use holdfast_engine::runtime::DiskStatus;
+use holdfast_local::disks::ephemeral::is_superseded;
 use holdfast_meta::Fullness;
 use holdfast_types::DriveId;
 
@@ -63,7 +64,8 @@ impl MetricSources {
         }
         for drive in self.catalogue.drives().filter(|drive| drive.node == self.me) {
             if !self.shard.disks.iter().any(|open| open.disk == drive.id) {
-                family.add(&[("disk", &drive.id.to_string()), ("path", &drive.path)], 1);
+                let failed = u8::from(!is_superseded(&self.catalogue, drive.id));
+                family.add(&[("disk", &drive.id.to_string()), ("path", &drive.path)], failed);
             }
         }
         let help =

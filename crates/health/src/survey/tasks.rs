@@ -15,7 +15,7 @@ use holdfast_cluster::{
     peer::{Subject, Task, TaskKind, Vitals},
     security::key_rotation,
 };
-use holdfast_local::clock::format_time;
+use holdfast_local::{clock::format_time, disks::ephemeral::is_wiped};
 use holdfast_meta::{
     Catalogue, FeatureLevel, LifecyclePhase, PlacementRules, SnapshotStage, Volume, placement,
 };
@@ -232,7 +232,11 @@ impl Finder<'_> {
     fn steps(&mut self, volume: &Volume) {
         let (subject, nodes) = (Subject::Volume(volume.id), volume.copies().map(|it| it.node));
         if volume.phase == LifecyclePhase::Deleting {
-            return self.add(subject, TaskKind::Deletion, self.waits_for(nodes), ());
+            // A replica on a wiped disk takes no space, and its record leaves together with the disk.
+            if !volume.copies().all(|it| is_wiped(self.catalogue, it.disk.drive())) {
+                self.add(subject, TaskKind::Deletion, self.waits_for(nodes), ());
+            }
+            return;
         } else if volume.is_unconfirmed() {
             self.add(subject, TaskKind::Confirmation, self.waits_for(nodes), ());
         } else if let Some(node) = volume.engine_move {

@@ -1,7 +1,7 @@
 //! What the catalogue says about ephemeral disks, which may lose their contents whenever their machine
 //! stops (ADR 0135). All of it is kept in tags, so every release can store it.
 
-use holdfast_meta::{Catalogue, Drive, Tags, Volume};
+use holdfast_meta::{Catalogue, Drive, LifecyclePhase, ReplicaMember, Tags, Volume};
 use holdfast_types::DriveId;
 
 /// The tag with which an operator declares a disk, or all disks of a node, ephemeral.
@@ -27,6 +27,22 @@ pub fn is_ephemeral(catalogue: &Catalogue, drive: DriveId) -> bool {
 #[must_use]
 pub fn is_wiped(catalogue: &Catalogue, drive: DriveId) -> bool {
     catalogue.drive(drive).is_some_and(|it| has_tag(&it.added_tags, WIPED_TAG))
+}
+
+/// Whether a new disk has replaced this wiped one, which only deleted volumes keep in the catalogue.
+#[must_use]
+pub fn is_superseded(catalogue: &Catalogue, drive: DriveId) -> bool {
+    let is_deleted = |it: &Volume| it.is_retained() || it.phase == LifecyclePhase::Deleting;
+    is_wiped(catalogue, drive)
+        && !catalogue.drive(drive).is_some_and(awaits_replacement)
+        && catalogue.volumes_on_drive(drive).all(is_deleted)
+}
+
+/// The fewest voters that any stripe of `volume` has on disks that are not wiped.
+#[must_use]
+pub fn voters_left(catalogue: &Catalogue, volume: &Volume) -> Option<u8> {
+    let exists = |it: &&ReplicaMember| !is_wiped(catalogue, it.disk.drive());
+    volume.stripes().map(|it| it.set.members.iter().filter(exists).count() as u8).min()
 }
 
 pub(super) fn awaits_replacement(drive: &Drive) -> bool {

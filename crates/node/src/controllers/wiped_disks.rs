@@ -229,13 +229,16 @@ impl Handles {
         let event =
             format!("disk {path}: the wiped disk {drive} is removed, as no volume needs it");
         self.cluster.events.record(event);
-        let known = self.known_disks.clone();
+        let (known, log_disk) = (self.known_disks.clone(), self.store.log_disk.clone());
         // The pass does not wait for this, because the data directory may hang.
         spawn_blocking(move || {
             if known.at(path.as_ref()) == Some(drive)
                 && let Err(error) = known.forget(path.as_ref())
             {
                 tracing::warn!(disk = %drive, %error, "cannot forget the disk's path");
+            }
+            if let Some(Err(error)) = log_disk.map(|it| disks::delete_logs(&it, drive)) {
+                tracing::warn!(disk = %drive, %error, "cannot delete the wiped disk's logs");
             }
         });
     }

@@ -14,6 +14,7 @@ use holdfast_cluster::{
     Cluster, Scope,
     api::{errors, preconditions},
 };
+use holdfast_local::disks::ephemeral::voters_left;
 use holdfast_meta::{Catalogue, Command, ProposeError, StripeRef, TrashChange, Volume, VolumeName};
 use holdfast_types::{ReplicaId, advice};
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,7 +98,7 @@ pub async fn list(cluster: &Cluster) -> Vec<DeletedVolume> {
             expires_ms: term.map(|it| it.since_s.saturating_add(it.keep_s).saturating_mul(1000)),
             snapshots: catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count() as u32,
             labels: volume.settings.labels.clone(),
-            replicas: volume.stripes.iter().map(|it| it.set.members.len() as u8).min(),
+            replicas: voters_left(&catalogue, volume),
             stay: volume.stay_in_trash(),
         })
     };

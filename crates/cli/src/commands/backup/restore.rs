@@ -188,7 +188,8 @@ async fn restore_all(
             remark(&notice);
         }
         let gets_newest = reason.is_none() && backup.is_none() && at_ms.is_none();
-        let deleted = trash.iter().rfind(|it| it.name == *name || it.id == stored.id);
+        let mut with_data = trash.iter().filter(|it| it.has_replicas());
+        let deleted = with_data.rfind(|it| it.name == *name || it.id == stored.id);
         if let Some(it) = deleted.filter(|_| gets_newest) {
             let warning =
                 DeletedVolume::restore_warning(&it.name, &it.id, "holdfast volume undelete");

@@ -6,6 +6,7 @@ use super::{
 };
 use holdfast_api::types::{Cause, DiskFullness, Severity};
 use holdfast_cluster::peer::{ProbeReport, Vitals};
+use holdfast_local::disks::ephemeral::is_superseded;
 use holdfast_types::{DriveId, NodeId, advice, size};
 use std::collections::BTreeSet;
 
@@ -311,7 +312,10 @@ pub(super) fn disks(report: &mut Report<'_>) {
                 false => ("has failed or is missing", failed_disk_remedy(evidence, id, &node)),
             };
             let summary = format!("Disk {name} {state}.");
-            let severity = report.severity_of_failure(component);
+            let severity = match is_superseded(&evidence.catalogue, id) {
+                true => Severity::Info,
+                false => report.severity_of_failure(component),
+            };
             let draft = Draft::new(Cause::DiskFailed, severity, component, summary)
                 .fact("error", failure)
                 .facts(evidence.subject_volume().map(in_sync))

@@ -42,13 +42,18 @@ pub(super) fn volumes(report: &mut Report<'_>) {
             Some(target) => format!("Run `{}`", advice::back_up(name, target, id)),
             None => "Add a backup target (`holdfast backup target add`), back the volume up".into(),
         };
+        let (severity, alternatives) = match is_intended {
+            true => (Severity::Info, "Disposable data needs none of that."),
+            false => (
+                Severity::Warning,
+                "Alternatively, tag durable disks (`holdfast disk tag`), and make the volume require \
+                 that tag (`holdfast volume place`). If its data is disposable, make it require the \
+                 tag `ephemeral`, which turns this warning into a note.",
+            ),
+        };
         let remedy = format!(
-            "{back_up}, and give it a backup schedule or continuous protection. Alternatively, tag \
-             durable disks (`holdfast disk tag`), and make the volume require that tag (`holdfast \
-             volume place`). If its data is disposable, make it require the tag `ephemeral`, which \
-             turns this warning into a note."
+            "{back_up}, and give it a backup schedule or continuous protection. {alternatives}"
         );
-        let severity = if *is_intended { Severity::Info } else { Severity::Warning };
         let draft = Draft::new(Cause::EphemeralDisks, severity, Component::Cluster, summary)
             .category("volumes only on ephemeral disks, without a backup")
             .fact("backups", "none")

@@ -18,6 +18,7 @@ use holdfast_api::types::{DeletedVolume, ErrorBody, Expect, RestorePreview, Rest
 use holdfast_backup::Point;
 use holdfast_cluster::api::errors;
 use holdfast_local::clock::{compact_time, format_time, now_ms, now_s};
+use holdfast_local::disks::ephemeral::voters_left;
 use holdfast_meta::{
     BackupChange, Catalogue, Command, CopiedState, InflowGuard, InflowStage, InitialSetting,
     SnapshotLabel, Volume, VolumeName,
@@ -248,7 +249,8 @@ async fn record_succession(
 /// A warning, if the trash has the source or a volume of its name. It names the last one deleted.
 fn in_trash(opened: &Opened<'_>, stored: &Stored) -> Option<String> {
     let catalogue = opened.cluster.catalogue();
-    let last = catalogue.trash().filter(|it| cost::is_related(stored, it)).last()?;
+    let related = catalogue.trash().filter(|it| cost::is_related(stored, it));
+    let last = related.filter(|it| voters_left(&catalogue, it) != Some(0)).last()?;
     let id = last.id.to_string();
     Some(DeletedVolume::restore_warning(last.name.as_str(), &id, "holdfast volume undelete"))
 }
