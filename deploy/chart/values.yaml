@@ -99,7 +99,8 @@ shares:
     requests: {cpu: 50m, memory: 128Mi}
 
 # The resources of each remaining container. With this memory request and no limit, the provisioner requests 160Mi,
-# and the attacher, the resizer and the snapshotter 112Mi each.
+# and the attacher, the resizer and the snapshotter 112Mi each. A memory limit applies to them too, and the provisioner
+# needs 148Mi for 2,000 claims.
 resources:
   requests: {cpu: 10m, memory: 80Mi}
 
