@@ -47,6 +47,7 @@ for line in 'Uid:\s[1-9]' 'CapEff:\s0*4000$' 'CapBnd:\s0*1004000$' 'NoNewPrivs:\
     says "^$line" process status || fail "the process status lacks $line"
 done
 says '^-1000$' process oom_score_adj || fail "the OOM killer may choose the node"
+says AF_NETLINK guest 'systemctl show -P RestrictAddressFamilies holdfast' || fail "the resolver cannot list the host's addresses"
 # One byte is too small for a core file, and also keeps the kernel from calling a core handler.
 says 'core file size +1 +1' process limits || fail "core dumps are not disabled"
 says ' /etc ro,' process mountinfo || fail "/etc is not read-only"
