@@ -1,5 +1,6 @@
 //! The error of every outgoing connection.
 
+use crate::names;
 use std::{fmt, io, time::Duration};
 
 /// The step at which a connection failed.
@@ -59,6 +60,13 @@ impl DialError {
         Self::new(step, address, io::Error::new(io::ErrorKind::TimedOut, text))
     }
 
+    /// Describes an attempt that its caller has cancelled after `limit`.
+    #[must_use]
+    pub fn cancelled(address: &str, limit: Duration) -> Self {
+        let step = if names::has_address(address) { Step::Connect } else { Step::Lookup };
+        Self::timed_out(step, address, limit)
+    }
+
     /// Says what the user can do. `server` names the kind of server, and `authorities` the setting
     /// that holds its authority's certificate.
     #[must_use]
@@ -70,7 +78,11 @@ impl DialError {
             Step::Proxy => {
                 format!("check the proxy's address and credentials, and that it can reach {server}")
             }
-            Step::Handshake => format!("check that {server} serves TLS 1.2 or 1.3 on this port"),
+            // With TLS 1.2, OpenSSL sends the same alert for a missing client certificate.
+            Step::Handshake => format!(
+                "check that {server} serves TLS 1.2 or 1.3 on this port, and whether it demands a \
+                 client certificate"
+            ),
             Step::Identity => {
                 format!("check which client certificates {server} demands, and their dates")
             }

@@ -116,6 +116,12 @@ pub(crate) async fn resolve_within(
     Ok(in_order(answer.map_err(failed)?, used_ipv6))
 }
 
+/// Whether `HOST:PORT` is a socket address, or its last lookup has left it with one.
+pub(crate) fn has_address(address: &str) -> bool {
+    address.parse::<SocketAddr>().is_ok()
+        || NAMES.lock().get(address).is_some_and(|it| it.state.borrow().answer.is_ok())
+}
+
 /// Remembers the family of the address at which a name has accepted a connection.
 pub(crate) fn note_success(address: &str, winner: SocketAddr) {
     if let Some(name) = NAMES.lock().get(address) {

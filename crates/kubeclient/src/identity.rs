@@ -11,6 +11,7 @@ const SHOWN_PATH_BYTES_MAX: usize = 200;
 
 /// Strips white space from the token, as kubectl does. `kube` panics on one that no header can hold.
 pub(crate) fn trim_token(config: &mut Config) -> Result<()> {
+    config.auth_info.token.take_if(|it| it.expose_secret().is_empty());
     let Some(token) = &mut config.auth_info.token else { return Ok(()) };
     let trimmed = token.expose_secret().trim().to_owned();
     if trimmed.chars().any(char::is_control) {

@@ -1,16 +1,20 @@
 //! Builds Kubernetes clients that connect through `holdfast-http` (ADR 0132).
 //!
-//! `kube` still reads the configuration, renews tokens and repeats requests.
+//! `kube` still parses the configuration, runs credential plugins and repeats requests.
 
 mod identity;
+mod token_file;
 
 use holdfast_http::{Authorities, Limits, Policy, Proxies};
+use hyper::{Request, header::AUTHORIZATION};
 use kube::{
     Client, Config, Error, Result,
     client::{AuthError, Body, ConfigExt as _, retry::RetryPolicy},
-    config::{Kubeconfig, NamedCluster},
+    config::{KubeConfigOptions, Kubeconfig, KubeconfigError},
 };
-use std::time::Duration;
+use std::{env, error::Error as _, time::Duration};
+use token_file::TokenFile;
+use tokio::task::spawn_blocking;
 use tower::{BoxError, ServiceBuilder, retry::RetryLayer};
 
 /// The longest timeout for each step of connecting. The controllers give up on a request after 30 s,
@@ -23,6 +27,18 @@ const CONNECT_MAX: Duration = Duration::from_secs(20);
 /// There is no usable configuration.
 pub async fn connect() -> Result<Client> {
     Access::infer().await?.client().await
+}
+
+/// Reads the user's kubeconfig. Like kubectl, it passes over the files in `KUBECONFIG` that do not exist.
+/// This call blocks.
+///
+/// # Errors
+/// There is no such file, or one of them is invalid.
+pub fn read_kubeconfig() -> Result<Kubeconfig> {
+    let listed = env::var_os("KUBECONFIG").unwrap_or_default();
+    let mut files = env::split_paths(&listed).filter(|it| it.exists()).map(Kubeconfig::read_from);
+    let first = files.next().unwrap_or_else(Kubeconfig::read);
+    first.and_then(|first| files.try_fold(first, |all, next| all.merge(next?))).map_err(unusable)
 }
 
 /// A cluster's configuration, and the way to its API server.
@@ -39,31 +55,47 @@ impl Access {
     /// # Errors
     /// There is no usable configuration.
     pub async fn infer() -> Result<Self> {
-        // After its first line, a syntax error quotes the file, which holds credentials.
-        let first_line = |text: String| text.lines().next().unwrap_or_default().to_owned();
-        let config = Config::infer().await.map_err(|it| other(first_line(it.to_string())))?;
-        Self::new(config, &Kubeconfig::read().unwrap_or_default().clusters)
+        // `kube` reads the files that a kubeconfig names in an async function that blocks.
+        let runtime = tokio::runtime::Handle::current();
+        let of_user =
+            spawn_blocking(move || runtime.block_on(Self::of_context(read_kubeconfig()?, None)));
+        let mut access = of_user.await.map_err(other)?.or_else(|of_user| {
+            let config = Config::incluster().map_err(|of_pod| {
+                let of_user = of_user.source().map_or(of_user.to_string(), ToString::to_string);
+                other(format!("no usable kubeconfig ({of_user}), and not in a pod ({of_pod})"))
+            })?;
+            // A pod reaches its own cluster directly.
+            Ok::<_, Error>(Self { config, proxies: Proxies::none() })
+        })?;
+        access.config.apply_debug_overrides();
+        Ok(access)
     }
 
-    /// Chooses the proxy as kubectl does, for a configuration that was made of one of `clusters`.
-    /// Any other is that of a pod, which reaches its own cluster directly.
+    /// Uses a context of `kubeconfig`, by default the current one, and chooses the proxy as kubectl does.
     ///
     /// # Errors
-    /// The cluster's `proxy-url` is invalid.
-    pub fn new(config: Config, clusters: &[NamedCluster]) -> Result<Self> {
-        let parse = |url: &Option<String>| url.as_ref()?.parse::<hyper::Uri>().ok();
-        let entries = clusters.iter().filter_map(|it| it.cluster.as_ref());
-        let entries: Vec<_> =
-            entries.filter(|it| parse(&it.server).as_ref() == Some(&config.cluster_url)).collect();
-        // `kube` has taken `proxy_url` from the entry, or else from the environment.
-        let named = entries.iter().find(|it| parse(&it.proxy_url) == config.proxy_url);
-        // The parsed URL has lost whatever followed a `#` in its password.
-        let proxies = match named.and_then(|it| it.proxy_url.as_ref()).filter(|it| !it.is_empty()) {
-            _ if entries.is_empty() => Proxies::none(),
-            Some(url) => Proxies::named(url).map_err(other)?,
-            None => Proxies::of_kubectl(),
-        };
-        Ok(Self { config, proxies })
+    /// The context is incomplete, or its cluster's `proxy-url` is invalid.
+    pub async fn of_context(mut kubeconfig: Kubeconfig, context: Option<String>) -> Result<Self> {
+        let context = context.or(kubeconfig.current_context.clone());
+        let named = kubeconfig.contexts.iter().find(|it| Some(&it.name) == context.as_ref());
+        let name = named.and_then(|it| it.context.as_ref()).map(|it| &it.cluster);
+        let entry = kubeconfig.clusters.iter_mut().find(|it| Some(&it.name) == name);
+        let proxy = entry.and_then(|it| it.cluster.as_mut()).and_then(|cluster| {
+            cluster.certificate_authority_data.take_if(|it| it.is_empty());
+            // `kube` would parse this URL or else HTTPS_PROXY, and refuse special characters in a password.
+            cluster.proxy_url.replace("unused".to_owned()).filter(|it| !it.is_empty())
+        });
+        let proxies = proxy.as_deref().map_or(Ok(Proxies::of_kubectl()), Proxies::named);
+        let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
+        let config = Config::from_custom_kubeconfig(kubeconfig, &options).await;
+        let mut config = config.map_err(unusable)?;
+        if config.cluster_url.scheme().is_none() {
+            return Err(other("the cluster's server must begin with https:// or http://"));
+        }
+        if let Some(of_plugin) = config.auth_info.exec.as_mut().and_then(|it| it.cluster.as_mut()) {
+            of_plugin.proxy_url = proxy;
+        }
+        Ok(Self { config, proxies: proxies.map_err(other)? })
     }
 
     /// Makes a client, without sending a request.
@@ -72,13 +104,18 @@ impl Access {
     /// The credentials cannot be loaded.
     pub async fn client(self) -> Result<Client> {
         // A credential plugin is a program, which may wait for a login.
-        let built = tokio::task::spawn_blocking(move || build(self.config, self.proxies)).await;
+        let built = spawn_blocking(move || build(self.config, self.proxies)).await;
         built.map_err(other)?.map_err(without_secrets)
     }
 }
 
 fn other(error: impl Into<BoxError>) -> Error {
     Error::Service(error.into())
+}
+
+/// After its first line, a syntax error quotes the kubeconfig, which holds credentials.
+fn unusable(error: KubeconfigError) -> Error {
+    other(error.to_string().lines().next().unwrap_or_default())
 }
 
 /// The error of a failed credential plugin quotes its standard output, which can hold a token.
@@ -97,11 +134,22 @@ fn without_secrets(error: Error) -> Error {
 
 fn build(mut config: Config, proxies: Proxies) -> Result<Client> {
     identity::trim_token(&mut config)?;
+    let token_file = TokenFile::take_from(&mut config.auth_info).map_err(other)?;
     let config = &config;
     let http = holdfast_http::Client::<Body>::new(policy(config, proxies)?);
-    let send = tower::service_fn(move |request| {
-        let http = http.clone();
-        async move { http.send(request).await.map_err(with_remedy) }
+    let authorities = match config.root_cert_file {
+        Some(_) => "the ConfigMap kube-root-ca.crt",
+        None => "the kubeconfig's certificate-authority",
+    };
+    let send = tower::service_fn(move |mut request: Request<Body>| {
+        let (http, token_file) = (http.clone(), token_file.clone());
+        async move {
+            if let Some(file) = token_file {
+                let header = file.header().await;
+                request.headers_mut().entry(AUTHORIZATION).or_insert(header);
+            }
+            http.send(request).await.map_err(|it| with_remedy(it, authorities))
+        }
     });
     let retries = config.default_retry.then(|| RetryLayer::new(RetryPolicy::server_retry()));
     let service = ServiceBuilder::new()
@@ -136,10 +184,10 @@ fn policy(config: &Config, proxies: Proxies) -> Result<Policy> {
     })
 }
 
-fn with_remedy(error: holdfast_http::Error) -> BoxError {
+fn with_remedy(error: holdfast_http::Error, authorities: &str) -> BoxError {
     match error {
         holdfast_http::Error::Dial(failed) => {
-            let remedy = failed.remedy("the API server", "the kubeconfig's certificate-authority");
+            let remedy = failed.remedy("the API server", authorities);
             format!("{failed}; {remedy}").into()
         }
         other => other.into(),

@@ -18,7 +18,7 @@ use holdfast_wire::peer::{Hello, Welcome};
 use parking_lot::{Mutex, MutexGuard};
 use rustls::{ClientConfig, ServerConfig, pki_types::ServerName};
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// The node reissues its certificate when the wall clock has moved this far in either direction.
 const RENEW_S: u64 = 600;
@@ -258,8 +258,9 @@ impl PeerGate {
         hello: &Hello,
     ) -> Result<(Stream, NodeId), GreetingError> {
         self.check_joined()?;
+        let deadline = Instant::now() + GREETING_MAX;
+        let mut stream = greeting::connect(address, connect).await?;
         let greeted = async {
-            let mut stream = connect.await?;
             let mut keys = None;
             if self.is_secure() || self.key_store().trust_store().presents_next_keys() {
                 keys = Some(self.start_tls(&mut stream, address, None).await?);
@@ -281,9 +282,10 @@ impl PeerGate {
                 keys,
             });
             kept.map_err(|cause| self.refuse(address, &cause.to_string()))?;
-            Ok((stream, peer))
+            Ok(peer)
         };
-        timeout(GREETING_MAX, greeted).await.unwrap_or(Err(GreetingError::TimedOut))
+        let peer = greeting::finish_by(deadline, greeted).await?;
+        Ok((stream, peer))
     }
 
     /// Requests the trust store and the authority's key, as an enrolled node or with a join token.
@@ -296,8 +298,9 @@ impl PeerGate {
         applicant: Option<Applicant>,
     ) -> Result<AdmissionReply, GreetingError> {
         let authority = applicant.as_ref().map(|applicant| applicant.token.authority());
+        let deadline = Instant::now() + GREETING_MAX;
+        let mut stream = greeting::connect(address, Stream::dial(address)).await?;
         let called = async {
-            let mut stream = Stream::dial(address).await?;
             self.start_tls(&mut stream, address, authority).await?;
             let request = match applicant.map(Box::new) {
                 Some(applicant) if applicant.is_compute => {
@@ -305,11 +308,9 @@ impl PeerGate {
                 }
                 applicant => AdmissionRequest::Application(applicant),
             };
-            admission::send(&mut stream, &request).await?;
-            Ok(stream)
+            Ok(admission::send(&mut stream, &request).await?)
         };
-        let mut stream =
-            timeout(GREETING_MAX, called).await.unwrap_or(Err(GreetingError::TimedOut))?;
+        greeting::finish_by(deadline, called).await?;
         Ok(timeout(JOIN_TIMEOUT, admission::reply(&mut stream))
             .await
             .map_err(io::Error::from)??)

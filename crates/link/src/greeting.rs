@@ -4,6 +4,7 @@
 //! No data is therefore read ahead, and the socket can move to another thread between the two
 //! frames.
 
+use holdfast_dial::DialError;
 use holdfast_io::net::Stream;
 use holdfast_types::{ClusterId, NodeId};
 use holdfast_wire::{
@@ -14,7 +15,7 @@ use holdfast_wire::{
 use std::{io, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    time::timeout,
+    time::{Instant, timeout, timeout_at},
 };
 
 /// The timeout for connecting and greeting. It allows many round trips on any network that suits
@@ -48,6 +49,9 @@ pub enum GreetingError {
         /// The node that answered.
         found: NodeId,
     },
+    /// The lookup or the connection attempt did not end in time.
+    #[error(transparent)]
+    Unreached(DialError),
     /// The peer did not answer in time.
     #[error("no answer within {} s", GREETING_MAX.as_secs())]
     TimedOut,
@@ -119,12 +123,31 @@ pub fn check(hello: &Hello, me: NodeId, cluster: Option<ClusterId>) -> Result<()
 /// # Errors
 /// The connection failed or was refused.
 pub async fn dial(address: &str, hello: &Hello) -> Result<(Stream, NodeId), GreetingError> {
-    let greeted = async {
-        let mut stream = Stream::dial(address).await?;
-        let node = greet(&mut stream, hello).await?;
-        Ok((stream, node))
-    };
-    timeout(GREETING_MAX, greeted).await.unwrap_or(Err(GreetingError::TimedOut))
+    let deadline = Instant::now() + GREETING_MAX;
+    let mut stream = connect(address, Stream::dial(address)).await?;
+    let node = finish_by(deadline, greet(&mut stream, hello)).await?;
+    Ok((stream, node))
+}
+
+/// Waits up to [`GREETING_MAX`] for an attempt to connect to `address`.
+///
+/// # Errors
+/// The attempt has failed, or has not ended. The error names the step.
+pub async fn connect(
+    address: &str,
+    attempt: impl Future<Output = io::Result<Stream>>,
+) -> Result<Stream, GreetingError> {
+    let ended = timeout(GREETING_MAX, attempt).await;
+    Ok(ended
+        .map_err(|_| GreetingError::Unreached(DialError::cancelled(address, GREETING_MAX)))??)
+}
+
+/// Gives the exchange on a new connection the time that [`connect`] has left.
+pub(crate) async fn finish_by<T>(
+    deadline: Instant,
+    exchange: impl Future<Output = Result<T, GreetingError>>,
+) -> Result<T, GreetingError> {
+    timeout_at(deadline, exchange).await.unwrap_or(Err(GreetingError::TimedOut))
 }
 
 /// Sends `hello`, and returns the id of the node that accepted it.

@@ -8,7 +8,7 @@ use holdfast_io::crashsafe;
 use holdfast_meta::Catalogue;
 use holdfast_types::NodeId;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, fs, net::IpAddr, path::Path, time::Duration};
+use std::{collections::BTreeSet, fs, io, net::IpAddr, path::Path, time::Duration};
 use tokio::{task::spawn_blocking, time::timeout};
 
 /// The name of the record in the data directory.
@@ -29,12 +29,19 @@ pub struct OwnRecord {
 }
 
 impl OwnRecord {
-    /// Reads the record. One that is unreadable or has another version counts as absent. This call
-    /// blocks.
+    /// Reads the record. One that is unreadable or has another version is logged, and counts as absent,
+    /// because the node can start without it. This call blocks.
     #[must_use]
     pub fn load(data_dir: &Path) -> Option<Self> {
-        let record: Self = serde_json::from_slice(&fs::read(data_dir.join(FILE)).ok()?).ok()?;
-        (record.version == VERSION).then_some(record)
+        let path = data_dir.join(FILE);
+        let cause = match fs::read(&path).and_then(|it| Ok(serde_json::from_slice::<Self>(&it)?)) {
+            Ok(record) if record.version == VERSION => return Some(record),
+            Ok(record) => format!("it has the unknown version {}", record.version),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+            Err(error) => error.to_string(),
+        };
+        tracing::warn!(?path, cause, "the node ignores the record of its name and addresses");
+        None
     }
 
     /// Records a node that the cluster has accepted as `name`. A failure is only logged.
@@ -47,7 +54,7 @@ impl OwnRecord {
             }
             crashsafe::atomic_write(&dir.join(FILE), &serde_json::to_vec(&record)?)
         });
-        if let Ok(Ok(Err(error))) = timeout(STORE_MAX, write).await {
+        if let Err(error) = async { timeout(STORE_MAX, write).await?? }.await {
             tracing::warn!(%error, "cannot record the node's name and addresses");
         }
     }
@@ -75,10 +82,19 @@ pub fn name_of_restricted(config: &Config) -> Result<String, NodeError> {
     Ok(record.map_or(host, |it| it.name))
 }
 
+/// The peer listener as `HOST:PORT` with the host's name, if it has a real one and the listener is not on
+/// loopback. This call blocks.
+#[must_use]
+pub fn address_by_host_name(config: &Config) -> Option<String> {
+    let listen = config.listen.filter(|it| !it.ip().is_unspecified() && !it.ip().is_loopback())?;
+    let host = host_name().ok().filter(|it| !is_placeholder(it))?;
+    Some(format!("{host}:{}", listen.port()))
+}
+
 /// The name of `node` in the catalogue, unless it has yielded its name and is listed as `lost-ID`.
 #[must_use]
 pub fn registered_name(catalogue: &Catalogue, node: NodeId) -> Option<String> {
-    catalogue.node(node).map(|it| it.name.clone()).filter(|name| *name != format!("lost-{node}"))
+    catalogue.node(node).filter(|_| !catalogue.was_name_reassigned(node)).map(|it| it.name.clone())
 }
 
 /// Whether an address that the host lacks is late, as opposed to mistyped. That needs a member whose

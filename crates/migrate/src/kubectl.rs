@@ -2,11 +2,8 @@
 //! from WebSockets to SPDY, which some proxies in front of API servers need.
 
 use crate::error::{Error, Result};
-use holdfast_kubeclient::Access;
-use kube::{
-    Client, Config,
-    config::{KubeConfigOptions, Kubeconfig},
-};
+use holdfast_kubeclient::{Access, read_kubeconfig};
+use kube::{Client, config::Kubeconfig};
 use std::{process::Stdio, time::Duration};
 use tokio::process::Command;
 
@@ -48,15 +45,15 @@ impl Kubectl {
             Some(_) => {
                 // Only kubectl knows its files, because distributions wrap it. It does not resolve the
                 // relative paths of plugins and tokens for display, so the files are read too.
-                let options =
-                    KubeConfigOptions { context: self.context.clone(), ..Default::default() };
                 let shown = self.view(&["--minify", "--flatten", "--raw"]).await?;
-                let clusters = shown.clusters.clone();
-                let shown =
-                    Config::from_custom_kubeconfig(shown, &options).await.map_err(unusable)?;
-                let read = Config::from_kubeconfig(&options).await.ok();
-                let read = read.filter(|it| it.cluster_url == shown.cluster_url);
-                Access::new(read.unwrap_or(shown), &clusters).map_err(unusable)?
+                let access = |kubeconfig| Access::of_context(kubeconfig, self.context.clone());
+                let mut shown = access(shown).await.map_err(unusable)?;
+                if let Ok(read) = access(read_kubeconfig().unwrap_or_default()).await
+                    && read.config.cluster_url == shown.config.cluster_url
+                {
+                    shown.config = read.config;
+                }
+                shown
             }
         };
         if let Some(namespace) = &self.namespace {

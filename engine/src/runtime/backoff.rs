@@ -16,5 +16,5 @@ pub(super) fn peer_backoff() -> Backoff {
 /// Whether the next attempt needs no delay. TCP repeats a lost SYN after one second, and the attempt
 /// ends after two, so a path that drops packets is then tried every second.
 pub(super) fn has_waited(error: &GreetingError) -> bool {
-    matches!(error, GreetingError::TimedOut)
+    matches!(error, GreetingError::Unreached(_) | GreetingError::TimedOut)
 }

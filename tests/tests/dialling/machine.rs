@@ -66,7 +66,8 @@ impl Machine {
         let (network, dir) = (Network::new(1).unwrap(), tempfile::tempdir().unwrap());
         let dns = NameServer::start_in(&network, 1, 0, "127.0.0.53").unwrap();
         let certificate = situation.certificate.unwrap_or(Certificate::Issued);
-        let tls = servers::issue(dir.path(), certificate, situation.identity != Identity::Token);
+        let demands_identity = matches!(situation.identity, Identity::Old | Identity::Plugin);
+        let tls = servers::issue(dir.path(), certificate, demands_identity);
         let (tls, (sender, arrivals)) = (situation.certificate.map(|_| tls), mpsc::channel());
         let listen = |port: u16| network.listen(0, &format!("[::]:{port}")).unwrap();
         for client in Client::ALL.into_iter().filter(|_| situation.is_listening) {
@@ -83,6 +84,7 @@ impl Machine {
         let machine =
             Self { processes: RefCell::default(), situation, dns, arrivals, network, dir };
         machine.configure();
+        machine.dns.set_down(situation.dns == Dns::Silent);
         if situation.dns == Dns::Failing {
             machine.fail_dns();
         }
@@ -143,6 +145,10 @@ impl Machine {
         }
         let user = match self.situation.identity {
             Identity::Token => json!({ "token": "t" }),
+            Identity::TokenFile => {
+                self.write("token", "t\n");
+                json!({ "tokenFile": "token" })
+            }
             Identity::Old => {
                 servers::issue_old_identity(self.dir.path());
                 json!({ "client-certificate": "old.pem", "client-key": "old.key" })
@@ -166,10 +172,10 @@ impl Machine {
 
     /// Starts `holdfast LINE` with the machine's files and variables, and its output in `NAME.log`.
     fn spawn(&self, name: &str, line: &str) {
-        let script = "for file in hosts nsswitch.conf resolv.conf; do \
+        let script = "echo own >/proc/sys/kernel/hostname; for file in hosts nsswitch.conf resolv.conf; do \
                       mount --bind $file /etc/$file; done; exec \"$@\"";
         let mut command = self.network.command(0, "unshare");
-        command.args(["--mount", "sh", "-ec", script, "sh"]).arg(binary().unwrap());
+        command.args(["--mount", "--uts", "sh", "-ec", script, "sh"]).arg(binary().unwrap());
         command.args(line.split_whitespace()).current_dir(&self.dir).env_clear();
         command.env("PATH", std::env::var_os("PATH").unwrap());
         command.env("LD_LIBRARY_PATH", self.dir.path());
@@ -202,6 +208,14 @@ impl Machine {
             };
             Wait::new(OUTCOME_MAX, 100).until_or(has_disk, || self.read(&format!("{name}.log")));
         }
+    }
+
+    /// Starts a node whose only seed is `name`, with its own port, and waits until it logs `words`.
+    pub(super) fn seed_with(&self, name: &str, words: &str) {
+        self.spawn(name, &format!("{} --listen 10.77.0.1:1003 --seed {name}:1003", node(name)));
+        let log = || self.read(&format!("{name}.log"));
+        Wait::new(OUTCOME_MAX, 100).until_or(|| log().contains(words), log);
+        self.processes.borrow_mut().remove(name);
     }
 
     fn start(&self, client: Client) {

@@ -35,6 +35,8 @@ enum Trusted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Identity {
     Token,
+    /// A token in a file that ends with a newline.
+    TokenFile,
     /// A certificate of X.509 version 1.
     Old,
     /// A certificate from a credential plugin.
@@ -46,6 +48,7 @@ enum Identity {
 enum Dns {
     Up,
     Failing,
+    Silent,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -149,11 +152,13 @@ table! {
     a_failing_name_server_with_a_later_source:
         Situation { sources: "dns files", dns: Dns::Failing, ..USUAL }
         => all(Says("no name server has answered"));
+    a_silent_name_server: Situation { dns: Dns::Silent, ..USUAL }
+        => |client| (client == Client::Peer).then_some(Says("cannot look up n0.test"));
     a_closed_port: Situation { is_listening: false, ..USUAL }
         => failing("cannot connect to n0.test", "Connection refused");
     a_silent_host: Situation { host: "127.0.0.2", dropped: Some("ip daddr 127.0.0.2"), ..USUAL }
         => |client| Some(Says(match client {
-            Client::Peer | Client::Command => "no answer within",
+            Client::Command => "no answer within",
             _ => "cannot connect to 127.0.0.2",
         }));
 
@@ -184,6 +189,8 @@ table! {
         => |client| (client == Client::Kubernetes).then_some(Direct);
     a_missing_client_certificate: Situation { identity: Identity::Old, ..USUAL }
         => |client| (client == Client::Vault).then_some(Says("does not accept this client"));
+    a_token_in_a_text_file: Situation { identity: Identity::TokenFile, ..USUAL }
+        => |client| (client == Client::Kubernetes).then_some(Direct);
     a_client_certificate_from_a_plugin: Situation { identity: Identity::Plugin, ..USUAL }
         => |client| (client == Client::Kubernetes).then_some(Direct);
 
@@ -218,6 +225,11 @@ table! {
         variables: &[("HTTPS_PROXY", "http://user:hushed@PROXY")],
         ..USUAL
     } => outward(Says("through the proxy: it answers 407"));
+    a_password_with_special_characters: Situation {
+        proxy: Some(ProxyKind::Http),
+        variables: &[("HTTPS_PROXY", "http://user:hush^<>@PROXY")],
+        ..USUAL
+    } => outward(Says("through the proxy: it answers 407"));
     a_proxy_is_down:
         Situation { variables: &[("HTTPS_PROXY", "http://user:hush@127.0.0.1:1")], ..USUAL }
         => outward(Says("through the proxy: cannot connect to 127.0.0.1:1"));
@@ -236,4 +248,12 @@ fn known_addresses_outlast_the_name_server_whatever_follows_it() {
         machine.fail_dns();
         machine.expect(&lasting);
     }
+}
+
+#[test]
+fn a_seed_that_leads_to_loopback_is_this_node_only_under_its_own_host_name() {
+    let machine = Machine::new(Situation { hosts_file: "127.0.1.1 own.test stale.test", ..USUAL });
+    machine.seed_with("own.test", "ready node");
+    // A copy of a machine may still have the line of its original, which it must not take for itself.
+    machine.seed_with("stale.test", "is not one of its own seeds");
 }

@@ -4,7 +4,7 @@
 
 use super::{PeerPool, QueryError, encoding};
 use holdfast_io::net::{DetachedStream, Hangup, Stream};
-use holdfast_link::greeting::{self, GREETING_MAX, GreetingError};
+use holdfast_link::greeting::{self};
 use holdfast_types::NodeId;
 use holdfast_wire::{
     Frame,
@@ -14,7 +14,7 @@ use std::{io, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite, BufReader, copy_buf, split},
     net::UnixStream,
-    time::{sleep, timeout},
+    time::sleep,
 };
 
 /// The buffer of each direction. It is small, because each relayed stripe has its own tunnel.
@@ -55,8 +55,7 @@ pub(super) async fn serve(links: &PeerPool, mut near: Stream, to: NodeId) {
 
 async fn dial(links: &PeerPool, to: NodeId) -> Result<Stream, QueryError> {
     let address = links.paths.lock().working_address(to).ok_or(QueryError::NoPath(to))?;
-    let dialled = timeout(GREETING_MAX, Stream::dial(&address)).await;
-    Ok(dialled.map_err(|_| GreetingError::TimedOut)?.map_err(GreetingError::from)?)
+    Ok(greeting::connect(&address, Stream::dial(&address)).await?)
 }
 
 /// Copies in both directions until one of them ends. `near` leads to the node that has dialled.

@@ -130,7 +130,8 @@ impl Catalogue {
 
     /// Whether a new node at the same address has taken this node's name. That is the same machine
     /// after it lost its metadata, and thus its id.
-    fn was_name_reassigned(&self, node: NodeId) -> bool {
+    #[must_use]
+    pub fn was_name_reassigned(&self, node: NodeId) -> bool {
         self.node(node).is_some_and(|known| known.name == super::nodes::lost_name(node))
     }
 

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one seed may take to answer.
-const SEED_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long one seed may take to answer. It outlasts the 2 s of a greeting, whose error names the failed step.
+const SEED_TIMEOUT: Duration = Duration::from_millis(2200);
 /// How long the first proposer waits for seeds beyond a majority, so that nodes that are started
 /// together found the cluster together.
 const GATHER: Duration = Duration::from_secs(2);
@@ -111,6 +111,25 @@ fn next_step(config: &MetaConfig, seeds: &[String], is_seed: bool, silent: &[Str
     }
 }
 
+/// Whether two `HOST:PORT` have the same port, and hosts that differ at most in their domains.
+fn is_same_host(one: &str, other: &str) -> bool {
+    let key = |address: &str| {
+        let (host, port) = address.rsplit_once(':')?;
+        let label = host.split('.').next().filter(|it| it.parse::<u8>().is_err())?;
+        Some((label.to_ascii_lowercase(), port.to_owned()))
+    };
+    key(one).is_some_and(|it| Some(it) == key(other))
+}
+
+/// Whether one of the `unanswered` seeds is this host's own name, and leads only to loopback, where this
+/// node does not listen. Debian's `/etc/hosts` maps that name to 127.0.1.1.
+async fn has_own_name_among(config: &MetaConfig, unanswered: BTreeSet<String>) -> bool {
+    let Some(own) = &config.by_host_name else { return false };
+    let Some(seed) = unanswered.iter().find(|it| is_same_host(it, own)) else { return false };
+    let found = tokio::time::timeout(SEED_TIMEOUT, holdfast_io::net::names::resolve(seed)).await;
+    matches!(found, Ok(Ok(addresses)) if addresses.iter().all(|it| it.ip().is_loopback()))
+}
+
 /// How a node enters the cluster that a peer belongs to.
 #[derive(Debug, PartialEq, Eq)]
 enum Joining {
@@ -193,7 +212,9 @@ impl GroupInner {
             let others = seeds.iter().filter(|seed| **seed != here).cloned().collect();
             let (found, silent) = self.shared.discover(others, SEED_TIMEOUT).await;
             let mut is_seed = seeds.contains(&here);
+            let mut unanswered = BTreeSet::from_iter(seeds.iter().cloned());
             for (at, found) in found {
+                unanswered.remove(&at);
                 if found.node == me {
                     // The seed is this node under another name, or a duplicate instance.
                     is_seed = true;
@@ -206,6 +227,7 @@ impl GroupInner {
             if self.shared.cluster.borrow().is_some() {
                 break;
             }
+            let is_seed = is_seed || has_own_name_among(&self.shared.config, unanswered).await;
             let (all, mut pause_ms) = (started.elapsed() < GATHER, PAUSE_MS);
             let cause = match next_step(&self.shared.config, &seeds, is_seed, &silent) {
                 Step::GiveUp => return Err(MetaError::Forgotten),
@@ -424,6 +446,7 @@ mod tests {
             node: NodeId::from_u128(1),
             has_new_id: false,
             advertise: "b".to_owned(),
+            by_host_name: None,
             seeds: Vec::new(),
             heartbeat_ms: 150,
             election_ms: (600, 1200),
@@ -457,6 +480,20 @@ mod tests {
             let step = next_step(&config, &list(seeds), seeds.contains('b'), &list(silent));
             let step = if matches!(step, Step::Wait(_)) { wait() } else { step };
             assert_eq!(step, expected, "{bootstrap_mode:?} {only_joins} {seeds} {silent}");
+        }
+    }
+
+    #[test]
+    fn a_seed_names_this_host_only_with_its_first_label_and_its_port() {
+        for (seed, own, expected) in [
+            ("n1:7", "n1:7", true),
+            ("N1.lan:7", "n1:7", true),
+            ("n1:7", "n1.lan:7", true),
+            ("n1:8", "n1:7", false),
+            ("n1:7", "n10:7", false),
+            ("127.0.0.1:7", "127:7", false),
+        ] {
+            assert_eq!(is_same_host(seed, own), expected, "{seed} {own}");
         }
     }
 

@@ -147,6 +147,7 @@ impl Host {
             dir: self.dir.path().join("meta"),
             node: self.id,
             advertise: self.address.clone(),
+            by_host_name: None,
             seeds: self.seeds.clone(),
             heartbeat_ms: 150,
             election_ms: (600, 1200),

@@ -20,6 +20,8 @@ pub struct MetaConfig {
     /// The node's peer address as `host:port`, spelled as in the seed lists. It is empty for a
     /// single node without peers.
     pub advertise: String,
+    /// The host's name and the peer port, as `host:port`, if the node does not listen on loopback.
+    pub by_host_name: Option<String>,
     /// The configured addresses of other nodes, which may include this node's own.
     pub seeds: Vec<String>,
     /// The leader's heartbeat interval.

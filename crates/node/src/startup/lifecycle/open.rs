@@ -226,6 +226,7 @@ fn meta_config(
         node: data.node(),
         has_new_id: !data.has_metadata()?,
         advertise: me.peer.clone(),
+        by_host_name: own_record::address_by_host_name(config),
         seeds: config.seeds.clone(),
         heartbeat_ms: config.timing.heartbeat_ms,
         election_ms: config.timing.election_ms,
