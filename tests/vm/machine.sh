@@ -11,10 +11,12 @@ finish() {
 }
 trap finish EXIT
 
-# page NAME N: prints the Nth shell block of docs/NAME.md, without apt commands and with a smaller
-# volume.
+# page NAME WORDS: prints the first shell block of docs/NAME.md that has these words, without apt commands and
+# with a smaller volume.
 page() {
-    awk -v n="$2" '/^```/ { on = /sh$/ && ++seen == n; next } on' "$here/../../docs/$1.md" |
+    awk -v words="$2" '/^```/ { if (on && index(block, words)) { found = 1; exit } on = /sh$/; block = ""; next }
+        on { block = block $0 "\n" }
+        END { printf "%s", found ? block : "echo the page has no block with these words >&2; exit 1\n" }' "$here/../../docs/$1.md" |
         sed '/^apt /d; s/100GiB/1GiB/'
 }
 

@@ -40,7 +40,7 @@ admin 'dpkg -i holdfast.deb; systemctl restart holdfast; touch /srv/old/beside; 
 says '^Uid:\s0\s' process status || fail "the node no longer runs as root"
 
 say "the node migrates to the package's user while a volume is mounted"
-admin "$(page hosts 3)"
+admin "$(page hosts "systemctl reenable")"
 admin 'touch /srv/old/after; sync; holdfast cluster secure'
 # 0x4000 is CAP_IPC_LOCK, and 0x1000000 is CAP_SYS_RESOURCE, which the node has dropped.
 for line in 'Uid:\s[1-9]' 'CapEff:\s0*4000$' 'CapBnd:\s0*1004000$' 'NoNewPrivs:\s1' 'Seccomp:\s2'; do
@@ -55,9 +55,9 @@ says 'io_uring, registered' guest 'holdfast disk list --data-dir /var/lib/holdfa
 
 say "the node gets a directory, a raw device and a wrapping key"
 says 'Permission denied' guest 'holdfast disk add /dev/vdb --data-dir /var/lib/holdfast' || fail "the node can open a device that it was not given"
-admin "$(page hosts 1)"
+admin "$(page hosts "holdfast disk add")"
 admin 'holdfast disk tag $(holdfast disk list | awk "/S4EWNX0R|vdb/ { print \$NF }") raw'
-admin "$(page hosts 2)"
+admin "$(page hosts wrapping_key)"
 fill new '--encrypted --tags raw'
 
 say "the machine restarts"

@@ -72,9 +72,9 @@ make_machine "$debian/root" "$work/files"
 power_on
 start_others
 [ "$kind" = nbd ] || guest 'echo "install nbd /bin/false" >/etc/modprobe.d/nbd.conf'
-guest "$(page guide/install 1)" >"$work/page.log"
+guest "$(page guide/install "dpkg -i")" >"$work/page.log"
 soon thrice 'node[123]' holdfast disk list
-guest "$(page guide/install 2; page guide/database 1; page guide/database 2)" >>"$work/page.log"
+guest "$(page guide/install "cluster secure"; page guide/database "volume create"; page guide/database pg_createcluster)" >>"$work/page.log"
 says " $kind .*/srv/db" guest 'holdfast device list' || fail "no device of kind $kind"
 guest "pg_conftool set listen_addresses '*'
     echo 'host all all 10.0.0.0/24 trust' >>/etc/postgresql/15/main/pg_hba.conf
