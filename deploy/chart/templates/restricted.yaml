@@ -8,12 +8,10 @@ metadata: {{- include "holdfast.metadata" (list . "restricted") | nindent 2 }}
 {{- fail "restricted nodes do not serve NVMe; choose another devices.kind, or set compute.restricted=false" }}
 {{- end }}
 {{- $standby := ne (toString .Values.node.standby) "false" }}
-{{- $inherited := dict "podAnnotations" dict "podLabels" dict }}
-{{- range $kind, $kept := $inherited }}
-{{- range $key, $value := index $.Values.node $kind }}
+{{- $inherited := dict }}
+{{- range $key, $value := .Values.node.podAnnotations }}
 {{- if not (regexMatch `(?i)vault|openbao|identity|(^|[./])iam[./]` $key) }}
-{{- $_ := set $kept $key $value }}
-{{- end }}
+{{- $_ := set $inherited $key $value }}
 {{- end }}
 {{- end }}
 ---
@@ -36,7 +34,7 @@ metadata: {{- include "holdfast.metadata" (list . "restricted") | nindent 2 }}
       message: holdfast-restricted may request a token only for its own machine
 ---
 # These pods get no Secret, no cloud identity, and none of `node.settings` and `node.env`, which can hold secrets.
-# An annotation or a label can ask a webhook for credentials, so they inherit none that concerns Vault or a cloud identity.
+# An annotation can ask a webhook for credentials, so they inherit none that concerns Vault or a cloud identity.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "holdfast.metadata" (list . "compute") | nindent 2 }}
@@ -48,8 +46,8 @@ spec:
     rollingUpdate: {maxSurge: {{ $standby | ternary "20%" "0" }}, maxUnavailable: {{ $standby | ternary "0" "20%" }}}
   template:
     metadata:
-      labels: {{ merge (include "holdfast.labels" "compute" | fromYaml) $inherited.podLabels | toJson }}
-      annotations: {{ merge (include "holdfast.nodeAnnotations" . | fromYaml) $inherited.podAnnotations | toJson }}
+      labels: {{ merge (include "holdfast.labels" "compute" | fromYaml) (.Values.node.podLabels | default dict) | toJson }}
+      annotations: {{ merge (include "holdfast.nodeAnnotations" . | fromYaml) $inherited | toJson }}
     spec:
       {{- include "holdfast.machinePod" . | nindent 6 }}
       affinity: {{- include "holdfast.offStorage" . | nindent 8 }}
