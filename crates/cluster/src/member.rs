@@ -199,7 +199,7 @@ impl Cluster {
             return;
         }
         if let Some((old, commands)) = release()
-            && self.summary(old).await.is_err()
+            && self.summary_by_any_path(old).await.is_err()
         {
             let _ = self.propose_all(commands).await;
         }

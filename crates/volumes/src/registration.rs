@@ -149,7 +149,7 @@ async fn may_yield_name(cluster: &Cluster, holder: NodeId) -> bool {
     }
     let catalogue = cluster.catalogue();
     catalogue.node(holder).is_some_and(|old| !catalogue.name_release(old, cluster.me.id).is_empty())
-        && cluster.summary(holder).await.is_err()
+        && cluster.summary_by_any_path(holder).await.is_err()
 }
 
 /// The catalogue's entry for a local disk.
@@ -228,7 +228,8 @@ async fn observe_claim(
         cluster.check_rollback().await.ok()?;
         claim = disk_claim(cluster, &cluster.catalogue(), drive);
     }
-    Some((claim, matches!(claim, DiskClaim::Inherit(from) if cluster.summary(from).await.is_err())))
+    let DiskClaim::Inherit(from) = claim else { return Some((claim, false)) };
+    Some((claim, cluster.summary_by_any_path(from).await.is_err()))
 }
 
 /// The command that registers a drive, or why the cluster must not use it.

@@ -311,6 +311,22 @@ fn a_compute_node_without_a_link_to_the_leader_attaches_a_volume() {
 }
 
 #[test]
+fn an_idle_compute_node_does_not_take_a_cut_link_for_a_lost_node() {
+    let setup = Setup { nodes: 4, secure: true, ..Setup::three().in_namespaces() };
+    let cluster = &Cluster::temporary(setup);
+    let holder = (start_with_compute_node(cluster) + 1) % 3;
+    let name = cluster.name(holder);
+    cluster.run_at(0, &format!("node tag {name} only"));
+    cluster.run_at(0, "volume create single --size 8MiB --replicas 1 --tags only");
+    cluster.run_at(0, "volume detach single");
+    cluster.run_at(0, "volume delete single --trash 1h");
+    cluster.network().cut(holder, 3).unwrap();
+    let refusal = cluster.ask(3, &format!("node remove {name} --force")).err;
+    assert!(refusal.contains("formerly single"), "{refusal}");
+    assert!(cluster.run_at(holder, "volume list --deleted").contains("single"));
+}
+
+#[test]
 fn the_cut_link_of_an_idle_compute_node_is_named_by_the_storage_nodes() {
     let setup = Setup { nodes: 4, secure: true, ..Setup::three().in_namespaces() };
     let cluster = &Cluster::temporary(setup);

@@ -99,6 +99,15 @@ impl Cluster {
         self.report(node, Vec::new()).await
     }
 
+    /// Like [`Self::summary`], for callers that act on a node's silence. A failed query may show only a
+    /// cut link, for which an idle compute node knows no detour yet.
+    pub async fn summary_by_any_path(&self, node: NodeId) -> Result<NodeReport, QueryError> {
+        match self.summary(node).await {
+            Err(_) if Box::pin(self.find_detours(vec![node])).await => self.summary(node).await,
+            answer => answer,
+        }
+    }
+
     /// The version and disks of each node that answers.
     pub async fn summaries(&self) -> BTreeMap<NodeId, NodeReport> {
         self.reports(&Scope::disks(self.node_ids())).await

@@ -86,7 +86,7 @@ impl Queries {
         }
         // A name can pass to another node.
         let earlier = self.failed.take().filter(|it| it.0 == node).map(|it| it.1);
-        if node == cluster.me.id || cluster.summary(node).await.is_ok() {
+        if node == cluster.me.id || cluster.summary_by_any_path(node).await.is_ok() {
             return Contact::Answers;
         }
         let silence = earlier.unwrap_or_default().and_query(began.elapsed());

@@ -98,7 +98,7 @@ async fn check_vacant(
         let presence = cluster.meta.presence(REPORT_MAX).await;
         NameHolder::Restricted { silent_ms: presence.get(&holder.id).map(|it| it.silent_ms) }
     } else if holder.is_compute {
-        NameHolder::Compute { answers: cluster.summary(holder.id).await.is_ok() }
+        NameHolder::Compute { answers: cluster.summary_by_any_path(holder.id).await.is_ok() }
     } else {
         NameHolder::Storage
     };

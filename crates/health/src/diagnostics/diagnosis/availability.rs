@@ -128,7 +128,7 @@ fn down_node_remedy(evidence: &Evidence, node: NodeId) -> String {
     let remove = advice::remove_lost_node(&node);
     format!(
         "Check that the machine is up, that its Holdfast process is running, and that its network \
-         works. {effect} If it is permanently lost, then run `{remove}`{replace}."
+         works. {effect} If it and its disks are permanently lost, then run `{remove}`{replace}."
     )
 }
 

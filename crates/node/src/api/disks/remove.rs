@@ -40,7 +40,7 @@ pub(super) async fn ask_owner(cluster: &Cluster, drive: &Drive) -> Owner {
     if drive.node == cluster.me.id {
         return Owner::ThisNode;
     }
-    match cluster.summary(drive.node).await {
+    match cluster.summary_by_any_path(drive.node).await {
         Ok(report) if report.disks.iter().any(|it| it.disk.drive() == drive.id) => Owner::HasItOpen,
         Ok(_) => Owner::LacksIt,
         Err(_) => Owner::Silent,

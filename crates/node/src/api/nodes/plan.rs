@@ -113,11 +113,14 @@ pub(super) fn tokens_of_absent(catalogue: &Catalogue, name: &str) -> Vec<Step> {
 
 /// The node with this name or id, if its forced removal would purge volumes from the trash.
 pub(super) fn holder_of_trash(catalogue: &Catalogue, name: &str) -> Option<NodeId> {
-    listed(catalogue, name).filter(|it| catalogue.plan_write_off(*it, Removal::Forced).is_some())
+    named(catalogue, name).filter(|it| catalogue.plan_write_off(*it, Removal::Forced).is_some())
 }
 
-fn listed(catalogue: &Catalogue, name: &str) -> Option<NodeId> {
-    catalogue.node_by_name(name).or_else(|| catalogue.node(name.parse().ok()?)).map(|it| it.id)
+/// The node with this name or id. A recovered catalogue may trust the key of a node that it does not list.
+fn named(catalogue: &Catalogue, name: &str) -> Option<NodeId> {
+    let id = name.parse().ok();
+    let listed = catalogue.node_by_name(name).or_else(|| catalogue.node(id?));
+    id.filter(|it| catalogue.trust_store().nodes().contains(it)).or(listed.map(|it| it.id))
 }
 
 /// Removes the node with this name or id. `had_tokens` says whether [`tokens_of_absent`] found any.
@@ -130,9 +133,7 @@ pub(super) fn removal(
     had_tokens: bool,
     contact: Option<(NodeId, Contact)>,
 ) -> Result<Option<Vec<Step>>, Refusal> {
-    // A recovered catalogue may trust the key of a node that it does not list.
-    let (trusted, id) = (catalogue.trust_store().nodes(), name.parse().ok());
-    let Some(node) = id.filter(|it| trusted.contains(it)).or(listed(catalogue, name)) else {
+    let Some(node) = named(catalogue, name) else {
         return had_tokens
             .then(|| Some(Vec::new()))
             .ok_or_else(|| Refusal::NoNode(name.to_owned()));
@@ -150,7 +151,7 @@ pub(super) fn removal(
     };
     // After a write-off, the removal is a repetition that waits for the metadata group.
     let remove = write_off.map(Step::WriteOff).into_iter().chain([Step::Remove { node, force }]);
-    if !trusted.contains(&node) {
+    if !catalogue.trust_store().nodes().contains(&node) {
         let propagate = catalogue.is_restricted(node).then_some(Step::Propagate);
         return Ok(Some(remove.chain(propagate).collect()));
     }
