@@ -14,8 +14,8 @@ pub use contents::{Contents, device_capacity_bytes};
 pub use division::{parts_of_new, planned_parts};
 pub use inventory::{DiskInventory, UnopenedDisk};
 pub use prepare::{
-    CandidateDisk, check_new_disk, check_path, delete_logs, drive_without_first_part, has_vanished,
-    log_disk, prepare, prepare_all, prepare_known, signatures,
+    CandidateDisk, check_new_disk, check_path, drive_without_first_part, has_vanished, log_disk,
+    prepare, prepare_all, prepare_known, signatures,
 };
 pub(crate) use prepare::{PreparedDrive, is_device_name};
 pub use probe::{await_answer, touch};

@@ -140,7 +140,7 @@ fn a_volume_whose_majority_was_wiped_continues_from_its_durable_replica() {
 }
 
 #[test]
-fn a_wiped_disk_leaves_no_log_on_the_log_disk() {
+fn a_disk_that_only_seemed_wiped_keeps_its_logs() {
     let logs = tempfile::tempdir().unwrap();
     let options = ["--tag", "ephemeral", "--wal-disk", logs.path().to_str().unwrap()];
     let cluster = &Cluster::temporary(Setup { nodes: 1, ..Setup::three().with(options) });
@@ -150,12 +150,18 @@ fn a_wiped_disk_leaves_no_log_on_the_log_disk() {
         Vec::from_iter(all.filter(|it| it.to_str().unwrap().starts_with("wal-")))
     };
     until_disks(cluster, 1, 0);
-    let old = names();
-    wipe(cluster, &[0]);
-    soon("the new logs alone", || {
-        let new = names();
-        new.len() == old.len() && new.iter().all(|it| !old.contains(it))
-    });
+    let (old, disk, aside) = (names(), cluster.dir(0).join("disk"), cluster.root().join("aside"));
+    cluster.stop(0).unwrap();
+    fs::rename(&disk, &aside).unwrap();
+    cluster.start(0).unwrap();
+    until_disks(cluster, 1, 0);
+    let first = logs.path().join(old.iter().min().unwrap());
+    let advice = format!("delete its logs: {}*", first.display());
+    soon("the advice", || cluster.run_at(0, "events").contains(&advice));
+
+    cluster.run_at(0, &format!("disk add {}", aside.display()));
+    until_disks(cluster, 2, 0);
+    assert!(old.iter().all(|it| names().contains(it)), "{old:?}");
 }
 
 /// Starts the only node with these disks, which are ephemeral except for one called `durable`.

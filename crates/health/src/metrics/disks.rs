@@ -53,7 +53,8 @@ impl MetricSources {
         disks.counter("holdfast_disk_map_cache_hits_total", help, |it| it.map_cache.hits);
         let help = "Map lookups of client reads that had to wait for the disk.";
         disks.counter("holdfast_disk_map_cache_misses_total", help, |it| it.map_cache.misses);
-        let help = "1 if a disk is out of service, is missing or cannot be reopened after a restart, else 0.";
+        let help = "1 if a disk is out of service, is missing or cannot be reopened after a restart, else 0. \
+                    A wiped disk that has been replaced is 0.";
         let mut family = page.gauge("holdfast_disk_failed", help);
         for open in &self.shard.disks {
             let failed = open.failure.is_some()

@@ -219,21 +219,6 @@ pub fn log_disk(store: &StoreConfig) -> Result<Option<&LogDisk>, NodeError> {
     Ok(Some(log_disk))
 }
 
-/// Deletes the logs that a wiped drive has left on the log disk. This call blocks.
-///
-/// # Errors
-/// The directory cannot be read, or a log cannot be deleted.
-pub fn delete_logs(log_disk: &LogDisk, drive: DriveId) -> io::Result<()> {
-    let stems = Vec::from_iter(drive.parts().map(|it| format!("{LOG_DISK_PREFIX}{it}")));
-    for entry in std::fs::read_dir(&log_disk.path)? {
-        let entry = entry?;
-        if stems.iter().any(|it| entry.file_name().to_string_lossy().starts_with(it)) {
-            std::fs::remove_file(entry.path())?;
-        }
-    }
-    Ok(())
-}
-
 /// Refuses a new data directory, disk or log disk whose absolute path has a control character.
 ///
 /// # Errors

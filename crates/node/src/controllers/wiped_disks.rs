@@ -5,6 +5,7 @@ use holdfast_cluster::{
     Cluster, PROPOSE_MAX,
     runner::{Controller, Jobs, Next, Schedule},
 };
+use holdfast_io::LOG_DISK_PREFIX;
 use holdfast_local::{
     Config, DiskConfig, StoreConfig,
     disks::{
@@ -228,17 +229,20 @@ impl Handles {
     fn forget(&self, drive: DriveId, path: String) {
         let event =
             format!("disk {path}: the wiped disk {drive} is removed, as no volume needs it");
-        self.cluster.events.record(event);
-        let (known, log_disk) = (self.known_disks.clone(), self.store.log_disk.clone());
+        // The empty medium may be another one, and the real disk would not open without its logs.
+        let logs = self.store.log_disk.as_ref().map(|it| {
+            let files = drive.parts().map(|part| it.path.join(format!("{LOG_DISK_PREFIX}{part}*")));
+            let files = Vec::from_iter(files.map(|it| it.display().to_string())).join(" ");
+            format!("; if it will never return, delete its logs: {files}")
+        });
+        self.cluster.events.record(event + &logs.unwrap_or_default());
+        let known = self.known_disks.clone();
         // The pass does not wait for this, because the data directory may hang.
         spawn_blocking(move || {
             if known.at(path.as_ref()) == Some(drive)
                 && let Err(error) = known.forget(path.as_ref())
             {
                 tracing::warn!(disk = %drive, %error, "cannot forget the disk's path");
-            }
-            if let Some(Err(error)) = log_disk.map(|it| disks::delete_logs(&it, drive)) {
-                tracing::warn!(disk = %drive, %error, "cannot delete the wiped disk's logs");
             }
         });
     }
