@@ -158,10 +158,10 @@ fn a_disk_that_only_seemed_wiped_keeps_its_logs() {
     let first = logs.path().join(old.iter().min().unwrap());
     let advice = format!("delete its logs: {}*", first.display());
     soon("the advice", || cluster.run_at(0, "events").contains(&advice));
+    assert!(old.iter().all(|it| names().contains(it)), "{old:?}");
 
     cluster.run_at(0, &format!("disk add {}", aside.display()));
     until_disks(cluster, 2, 0);
-    assert!(old.iter().all(|it| names().contains(it)), "{old:?}");
 }
 
 /// Starts the only node with these disks, which are ephemeral except for one called `durable`.
