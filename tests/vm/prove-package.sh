@@ -11,6 +11,7 @@ program=${1:?the program} debian=${2:?what debian.sh made}
 work=$(mktemp -d -t prove-package.XXXXXX)
 . "$here/lib.sh"
 . "$here/machine.sh"
+UUID=5ca1ab1e-0000-4000-8000-000000000001
 
 admin() { guest "export HOLDFAST_DATA_DIR=/var/lib/holdfast; $1" >>"$work/said"; }
 # process FILE: prints a file from the node's directory in /proc.
@@ -60,11 +61,16 @@ admin 'holdfast disk tag $(holdfast disk list | awk "/S4EWNX0R|vdb/ { print \$NF
 admin "$(page hosts wrapping_key)"
 fill new '--encrypted --tags raw'
 
+say "fstab names a volume by its UUID"
+admin "holdfast volume create listed --size 32MiB --replicas 1; systemctl enable --now holdfast-device@listed
+    mkdir contents; echo written-to-listed >contents/file; mkfs.ext4 -q -U $UUID -d contents /dev/holdfast/listed
+    echo UUID=$UUID /srv/listed ext4 nofail,_netdev,x-systemd.requires=holdfast-device@listed.service,x-systemd.device-timeout=400 >>/etc/fstab"
+
 say "the machine restarts"
 shut_down
 if grep -q written-to-new "$work/spare"; then fail "the device contains plaintext"; fi
 power_on
-for volume in old new; do soon guest "grep written-to-$volume /srv/$volume/file"; done
+for volume in old new listed; do soon guest "grep written-to-$volume /srv/$volume/file"; done
 guest 'holdfast disk list --data-dir /var/lib/holdfast; systemd-analyze security holdfast | tail -1'
 
 say "a purge stops all services and keeps the data"

@@ -7,6 +7,7 @@ set -euo pipefail
 cp holdfast /usr/bin/
 trap '[ $? = 0 ] || { dmesg | tail -20; ls -R /dev/holdfast-udev; tail /run/holdfast/device/*.log /tmp/node.log; }' EXIT
 export HOLDFAST_DATA_DIR=/tmp/node
+UUID=5ca1ab1e-0000-4000-8000-000000000001
 
 # attach VOLUME KIND
 attach() {
@@ -38,6 +39,8 @@ expect() {
     rm -f /run/lvm/{pvs_online,vgs_online,pvs_lookup}/*
 }
 is_marked() { udevadm settle && says HOLDFAST_DEVICE=1 udevadm info "$device"; }
+# Prints the devices that have a link for a UUID.
+linked() { udevadm settle && find /dev/disk -path '*/by-uuid/*' -exec realpath {} + | { grep -v ^/dev/vd || true; }; }
 make_group() {
     vgcreate -qq "$1" "$2"
     lvcreate -qq --activate n --zero n --size 4M --name lv "$1" 2>/dev/null
@@ -62,7 +65,8 @@ printf ',16M\n,4M\n,4M\n' | sfdisk -q "$device"
 make_group parts "${device}p1"
 mdadm --create /dev/md0 --quiet --run --force --level 1 --raid-devices 1 --bitmap none "${device}p2"
 mdadm --stop --quiet /dev/md0
-mkfs.ext4 -q -L tenant "${device}p3"
+mkfs.ext4 -q -L tenant -U $UUID "${device}p3"
+cp "${device}p3" /tmp/twin.img
 detach parts
 unset DM_DISABLE_UDEV
 /usr/lib/systemd/systemd-udevd --daemon
@@ -93,6 +97,19 @@ for case in whole:{fuse,nvme,ublk,nbd} parts:{nvme,nbd-direct}; do
     detach "${case%:*}"
 done
 [ -z "$(ls /dev/holdfast-udev)" ] || fail "marks are left behind"
+
+say "only the file system has a link for its UUID, which a device of the host outranks"
+attach parts nvme
+[ "$(linked)" = "${device}p3" ] || fail "these devices have links: $(linked)"
+if says 'SYSTEMD_READY=0|ID_FS_' udevadm info "${device}p3"; then fail "systemd ignores the file system, or other rules see it"; fi
+twin=$(losetup --find --show /tmp/twin.img)
+udevadm settle
+coldplug
+[ "$(linked)" = "$twin" ] || fail "the volume has taken the link of $twin"
+losetup --detach "$twin"
+detach parts
+
+say "the rule covers a mapping, which only a command activates"
 start_supervisor
 attach whole nbd-direct
 map
