@@ -29,7 +29,7 @@ jobs:
         run: |
           tiers=(default)
           if [[ $GITHUB_REF_TYPE = tag || $GITHUB_EVENT_NAME =~ schedule|workflow_dispatch ]]; then
-            tiers+=(system console proofs upgrade services release kubernetes)
+            tiers+=(system proofs upgrade services release kubernetes)
           fi
           if [[ $GITHUB_EVENT_NAME =~ schedule|workflow_dispatch ]]; then
             for part in $(tests/kubernetes/run --parts); do tiers+=("kubernetes $part"); done
@@ -58,7 +58,6 @@ jobs:
           persist-credentials: false
 
       - uses: mamba-org/setup-micromamba@v2
-        if: matrix.tier != 'default'
         with:
           init-shell: none
 
