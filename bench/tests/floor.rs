@@ -13,7 +13,7 @@ const BLOCK: usize = 4096;
 fn logs_with(dir: &Path, block: &[u8]) -> usize {
     let holds = |node: &str| {
         let log = fs::read(dir.join(node).join("log")).unwrap();
-        log.chunks_exact(BLOCK).any(|other| other == block)
+        log.as_chunks::<BLOCK>().0.iter().any(|other| other == block)
     };
     ["primary", "follower-1", "follower-2"].into_iter().filter(|node| holds(node)).count()
 }

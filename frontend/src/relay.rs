@@ -16,7 +16,6 @@ use holdfast_io::{BufPool, net::Stream};
 use holdfast_types::Backoff;
 use std::{
     cell::{Cell, RefCell},
-    convert::Infallible,
     future::{pending, poll_fn},
     io,
     rc::Rc,
@@ -163,7 +162,7 @@ impl Relay {
                     let why = tokio::select! {
                         why = self.drive(&stream) => why,
                         why = is_silent(&stream) => why,
-                        never = self.expire_until_admitted() => match never {},
+                        never = self.expire_until_admitted() => never,
                         why = self.has_moved() => why,
                     };
                     let admitted = self.core.borrow().is_admitted();
@@ -188,17 +187,17 @@ impl Relay {
     async fn wait_with_timeouts<T>(&self, what: impl Future<Output = T>) -> T {
         tokio::select! {
             done = what => done,
-            never = self.expire_until_admitted() => match never {},
+            never = self.expire_until_admitted() => never,
         }
     }
 
     /// Enforces the requests' timeouts for as long as they cannot be sent to an engine.
-    async fn expire_until_admitted(&self) -> Infallible {
+    async fn expire_until_admitted(&self) -> ! {
         let mut ticks = interval(TIMEOUT_CHECK_INTERVAL);
         loop {
             let now = ticks.tick().await.into_std();
             if self.core.borrow().is_admitted() {
-                return pending().await;
+                pending::<()>().await;
             }
             self.core.borrow_mut().expire(now, self.lost_at.get());
         }

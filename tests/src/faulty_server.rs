@@ -8,7 +8,7 @@ use crate::nbd::{Endpoint, wire::*};
 use crate::verify::rounds::Server;
 use crate::verify::{SECTOR_BYTES, client::Target};
 use crate::{Error, Result};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::cell::RefCell;
 use std::path::PathBuf;

@@ -18,9 +18,9 @@ pub(super) const PIECE_BYTES_MAX: usize = 256 << 10;
 const PIECES_MAX: usize = 16;
 
 /// A payload that may span several buffers.
-pub(super) type Payload = SmallVec<[Buf; 4]>;
+pub(super) type Payload = SmallVec<Buf, 4>;
 /// The buffers of one vectored read.
-pub(super) type ReceiveBuffers<'a> = SmallVec<[IoSliceMut<'a>; PIECES_MAX + 1]>;
+pub(super) type ReceiveBuffers<'a> = SmallVec<IoSliceMut<'a>, { PIECES_MAX + 1 }>;
 
 /// The receiving side of one socket.
 pub(super) struct Inbox {
@@ -34,7 +34,7 @@ pub(super) struct Inbox {
 }
 
 struct PartialPayload {
-    pieces: SmallVec<[BufMut; 4]>,
+    pieces: SmallVec<BufMut, 4>,
     len: usize,
     filled: usize,
 }

@@ -64,7 +64,7 @@ impl Link {
             };
             drop(pieces);
             self.writable = sent == total;
-            self.outbox.advance(sent, |never| match never {});
+            self.outbox.advance(sent, |never| never);
         }
         Ok(())
     }

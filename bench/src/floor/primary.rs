@@ -98,7 +98,7 @@ struct Write {
 struct Read {
     link: LinkId,
     reply: holdfast_frontend::nbd::reply::Bytes,
-    pieces: SmallVec<[Option<Buf>; 4]>,
+    pieces: SmallVec<Option<Buf>, 4>,
     missing: usize,
 }
 

@@ -28,7 +28,7 @@ impl Variant {
     /// Computes and discards the payload's checksums, if this variant enables them.
     pub(super) fn checksum(self, payload: &[u8]) {
         if self.checksums {
-            for block in payload.chunks_exact(BLOCK_BYTES) {
+            for block in payload.as_chunks::<BLOCK_BYTES>().0 {
                 std::hint::black_box(block_crc(block));
             }
         }

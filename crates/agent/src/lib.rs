@@ -57,10 +57,10 @@ pub async fn run_restricted(config: Config, on_ready: fn(&Ready)) -> Result<(), 
     };
     tokio::select! {
         refused = announce => refused,
-        never = uplink.keep_reporting() => match never {},
-        never = uplink.keep_renewing() => match never {},
-        never = paths::keep_probing(uplink.clone()) => match never {},
-        never = nbd::accept(clients, uplink.clone()) => match never {},
+        never = uplink.keep_reporting() => never,
+        never = uplink.keep_renewing() => never,
+        never = paths::keep_probing(uplink.clone()) => never,
+        never = nbd::accept(clients, uplink.clone()) => never,
         served = holdfast_api::server::serve(callers, service, pending()) => {
             served.map_err(|source| NodeError::System { what: "the management API stopped", source })
         }

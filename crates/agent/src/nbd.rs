@@ -13,7 +13,7 @@ use holdfast_frontend::nbd::{
 use holdfast_io::net::{Listener, Stream};
 use holdfast_serving::export_name::ExportSelector;
 use holdfast_types::AttachmentNo;
-use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     time::{sleep, timeout},
@@ -26,7 +26,7 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(30);
 /// The limit on an option's data, which has room for a name and many metadata contexts.
 const OPTION_BYTES_MAX: usize = 64 << 10;
 
-pub(crate) async fn accept(listener: Listener, uplink: Arc<Uplink>) -> Infallible {
+pub(crate) async fn accept(listener: Listener, uplink: Arc<Uplink>) -> ! {
     loop {
         match listener.accept().await {
             Ok((client, _)) => drop(tokio::spawn(serve(client, uplink.clone()))),

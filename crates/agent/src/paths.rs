@@ -12,7 +12,6 @@ use holdfast_io::net::{ShutdownHandle, Stream};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     sync::Arc,
     time::Duration,
 };
@@ -62,9 +61,9 @@ impl Paths {
 }
 
 /// Probes each node that runs an engine for this one.
-pub(crate) async fn keep_probing(uplink: Arc<Uplink>) -> Infallible {
+pub(crate) async fn keep_probing(uplink: Arc<Uplink>) -> ! {
     // Dropping a set ends its task.
-    let mut tasks = BTreeMap::<String, JoinSet<Infallible>>::new();
+    let mut tasks = BTreeMap::<String, JoinSet<!>>::new();
     loop {
         let addresses = uplink.engine_addresses();
         tasks.retain(|address, _| addresses.contains(address));
@@ -98,7 +97,7 @@ fn judge(losses: &mut usize, has_direct: bool, has_detour: bool) -> Verdict {
     }
 }
 
-async fn watch(uplink: Arc<Uplink>, address: String) -> Infallible {
+async fn watch(uplink: Arc<Uplink>, address: String) -> ! {
     let (mut direct, mut detour) = (None::<Stream>, None::<Stream>);
     let (mut losses, mut verdict) = (0, Verdict::Undecided);
     loop {

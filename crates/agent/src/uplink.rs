@@ -22,7 +22,6 @@ use holdfast_types::NodeId;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     io,
     sync::Arc,
     time::Duration,
@@ -285,7 +284,7 @@ impl Uplink {
     }
 
     /// Reports to the leader, or to each storage node in turn while there is none.
-    pub(crate) async fn keep_reporting(&self) -> Infallible {
+    pub(crate) async fn keep_reporting(&self) -> ! {
         let (mut next, mut logged) = (None::<String>, None::<ErrorCode>);
         let mut turn = 0;
         loop {
@@ -444,7 +443,7 @@ impl Uplink {
     }
 
     /// Checks after each report whether a renewal is due. Reports and connections never wait for one.
-    pub(crate) async fn keep_renewing(&self) -> Infallible {
+    pub(crate) async fn keep_renewing(&self) -> ! {
         let mut latest = self.latest.subscribe();
         loop {
             // This cannot fail, because `self` owns the sender.

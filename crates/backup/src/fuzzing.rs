@@ -66,7 +66,9 @@ pub fn forge(repository: &Repository, mut input: &[u8]) -> Vec<(String, Bytes)> 
                 if kind == DATA {
                     plain.resize(SLOT as usize, 0);
                 }
-                for entry in plain.chunks_exact_mut(ENTRY_BYTES).take_while(|_| kind == NODE) {
+                for entry in
+                    plain.as_chunks_mut::<ENTRY_BYTES>().0.iter_mut().take_while(|_| kind == NODE)
+                {
                     if let Some(chunk) = chunks.get(usize::from(entry[NUMBER_AT]))
                         && entry[LEN_AT..][..4] == [0; 4]
                     {

@@ -227,7 +227,7 @@ impl Overlay {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     #[test]
     fn the_extents_equal_a_block_by_block_replay() {

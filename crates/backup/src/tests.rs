@@ -1,5 +1,7 @@
 //! Tests against a real directory. The simulation of whole nodes covers concurrency and crashes.
 
+#![expect(clippy::single_range_in_vec_init, reason = "a timeline is a list of ranges")]
+
 mod ageing;
 mod bounds;
 mod bucket;

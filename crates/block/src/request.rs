@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use std::time::{Duration, Instant};
 
 /// Buffers in address order that together hold exactly the requested bytes.
-pub type Segments = SmallVec<[Buf; 2]>;
+pub type Segments = SmallVec<Buf, 2>;
 
 /// A block operation. Offsets and lengths are in bytes and must be multiples of the volume's
 /// logical block size, which the device checks.
@@ -113,7 +113,7 @@ pub struct Request {
 #[derive(Debug)]
 pub struct Payload {
     /// The buffers. The request owns them exclusively until it is sequenced.
-    pub pieces: SmallVec<[holdfast_io::BufMut; 1]>,
+    pub pieces: SmallVec<holdfast_io::BufMut, 1>,
     /// Bytes before the first data byte in the first piece: `offset % 4096`.
     pub lead: usize,
     /// The total length of the data in bytes, without padding.

@@ -5,7 +5,7 @@ use croner::{
     CivilDateTime, CronDateTime, CronError, Resolution, Weekday,
     parser::{CronParser, FixedTimeRule, Year},
 };
-use jiff::{SignedDuration, Zoned, civil::DateTime, tz::AmbiguousOffset};
+use jiff::{SignedDuration, ZonedDateTime, civil::DateTime, tz::AmbiguousOffset};
 use std::cmp::Ordering;
 
 /// A cron expression in a time zone.
@@ -73,7 +73,7 @@ impl Cron {
 
 /// Adapts jiff 0.2 to croner, whose own adapter needs jiff 1.
 #[derive(Clone)]
-struct Local(Zoned);
+struct Local(ZonedDateTime);
 
 impl Local {
     fn unix_s(&self) -> Option<u64> {
@@ -99,7 +99,7 @@ impl CronDateTime for Local {
             [at.month(), at.day(), at.hour(), at.minute(), at.second()].map(|it| it as i8);
         let resolved = DateTime::new(at.year() as i16, month, day, hour, minute, second, 0)
             .and_then(|civil| {
-                let found = self.0.time_zone().to_ambiguous_zoned(civil);
+                let found = self.0.time_zone().to_ambiguous_zoned_datetime(civil);
                 Ok(match found.offset() {
                     AmbiguousOffset::Unambiguous { .. } => {
                         Resolution::Single(Self(found.earlier()?))

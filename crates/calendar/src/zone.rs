@@ -1,7 +1,7 @@
 //! Time zones from the database that is compiled into the program, so that nodes need no `tzdata`.
 
 use crate::CalendarError;
-use jiff::{Timestamp, Zoned, tz::TimeZone};
+use jiff::{Timestamp, ZonedDateTime, tz::TimeZone};
 use std::{
     collections::BTreeMap,
     sync::{Mutex, PoisonError},
@@ -32,7 +32,7 @@ impl Zone {
         Ok(Self(zone))
     }
 
-    pub(crate) fn at(&self, at_s: u64) -> Option<Zoned> {
-        Some(Timestamp::from_second(at_s.try_into().ok()?).ok()?.to_zoned(self.0.clone()))
+    pub(crate) fn at(&self, at_s: u64) -> Option<ZonedDateTime> {
+        Some(Timestamp::from_second(at_s.try_into().ok()?).ok()?.to_zoned_datetime(self.0.clone()))
     }
 }

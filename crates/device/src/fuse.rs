@@ -135,7 +135,7 @@ impl Server {
         let mut buffers = self.message_buffers.borrow_mut();
         let mut head = [0; HEAD_BYTES];
         let read = {
-            let mut into: SmallVec<[IoSliceMut<'_>; 5]> = SmallVec::new();
+            let mut into: SmallVec<IoSliceMut<'_>, 5> = SmallVec::new();
             into.push(IoSliceMut::new(&mut head));
             into.extend(buffers.iter_mut().map(|piece| IoSliceMut::new(piece)));
             rustix::io::readv(self.channel.get_ref(), &mut into)
@@ -225,7 +225,7 @@ impl Server {
 
     fn answer_with_data(&self, unique: u64, data: &Segments) {
         let head = header(unique, 0, data.iter().map(|piece| piece.len()).sum());
-        let mut parts: SmallVec<[IoSlice<'_>; 6]> = SmallVec::new();
+        let mut parts: SmallVec<IoSlice<'_>, 6> = SmallVec::new();
         parts.push(IoSlice::new(&head));
         parts.extend(data.iter().map(|piece| IoSlice::new(piece)));
         self.write(&parts);

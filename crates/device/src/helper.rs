@@ -74,7 +74,6 @@ pub(crate) struct Launch {
 
 /// Creates the device that standard input describes, prints `ready` or the error on standard
 /// output, and serves the device until a signal ends it.
-#[must_use]
 pub fn run() -> ExitCode {
     let Err(error) = start() else { return ExitCode::SUCCESS };
     println!("{error}");

@@ -41,7 +41,8 @@ impl Exclusion {
         let with_port = with_port.and_then(|(host, port)| Some((host, Some(port.parse().ok()?))));
         let (host, port) = with_port.unwrap_or((entry, None));
         let domain = host.trim_start_matches('*').trim_end_matches('.').trim_matches(['[', ']']);
-        let others = (host != "*").then(|| Matcher::builder().all("http://any").no(domain).build());
+        let others =
+            (host != "*").then(|| Matcher::builder().all("http://any").no(domain).build_lossy());
         Self { others, port }
     }
 
@@ -60,7 +61,7 @@ fn rule(setting: &'static str, url: &str) -> Rule {
     let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
     let is_whole = |it: &Url| !it[url::Position::BeforePath..].contains('@');
     let url = Url::parse(&url).ok().filter(is_whole).ok_or(BadProxy(setting))?;
-    let matcher = Matcher::builder().all(url.as_str()).build();
+    let matcher = Matcher::builder().all(url.as_str()).build_lossy();
     let parsed = matcher.intercept(&Uri::from_static("http://host"));
     let is_supported = |it: &Intercept| {
         matches!(it.uri().scheme_str(), Some("http" | "https" | "socks5" | "socks5h"))

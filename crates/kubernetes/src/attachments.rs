@@ -17,7 +17,6 @@ use kube::{
 use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     time::Duration,
 };
 
@@ -56,7 +55,7 @@ fn handle(volume: &PersistentVolume) -> Option<&str> {
     spec.csi.as_ref().filter(|csi| csi.driver == DRIVER && !is_share).map(|csi| &*csi.volume_handle)
 }
 
-pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
+pub(crate) async fn run(kube: &kube::Client, client: &Client) -> ! {
     let mut seen = BTreeSet::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -11,7 +11,7 @@ use kube::{
     api::{ListParams, Patch, PatchParams},
 };
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 /// By default, the autoscaler deletes a node only after it has been idle for ten minutes.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
@@ -19,7 +19,7 @@ const SCALE_DOWN_DISABLED: &str = "cluster-autoscaler.kubernetes.io/scale-down-d
 /// Records that Holdfast set the `SCALE_DOWN_DISABLED` annotation, and may therefore remove it.
 const HOLDS_DATA: &str = "csi.holdfast.internal/holds-data";
 
-pub(crate) async fn run(kube: &Client, client: &holdfast_api::client::Client) -> Infallible {
+pub(crate) async fn run(kube: &Client, client: &holdfast_api::client::Client) -> ! {
     repeat(POLL_INTERVAL, async || reconcile(kube, client).await).await
 }
 

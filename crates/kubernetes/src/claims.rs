@@ -22,7 +22,6 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::{Api, ResourceExt as _, api::ListParams};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     time::Duration,
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -51,7 +50,7 @@ pub(crate) fn is_bound(labels: &BTreeMap<String, String>) -> bool {
     labels.contains_key(KEYS[1])
 }
 
-pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
+pub(crate) async fn run(kube: &kube::Client, client: &Client) -> ! {
     let bound = WatchCache::new();
     let rounds = async {
         let mut known = Vec::new();

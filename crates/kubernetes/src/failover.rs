@@ -22,7 +22,7 @@ use k8s_openapi::{api::coordination::v1::Lease, apimachinery::pkg::apis::meta::v
 use kube::Api;
 use objects::{KubeNode, mark_of, node_of};
 use plan::{FailoverStep, FailoverTaint, NodeLiveness, plan};
-use std::{collections::BTreeSet, convert::Infallible, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 use tokio::{task::JoinSet, time::sleep};
 
 /// The interval between checks of the watch caches. A check sends no requests unless a node's lease
@@ -74,7 +74,7 @@ struct Watch<'a> {
 }
 
 impl FailoverConfig {
-    pub(crate) async fn run(self, kube: &kube::Client) -> Infallible {
+    pub(crate) async fn run(self, kube: &kube::Client) -> ! {
         let leases = Api::namespaced(kube.clone(), "kube-node-lease");
         let watch = Watch {
             config: self,
@@ -112,7 +112,7 @@ impl FailoverConfig {
 }
 
 impl Watch<'_> {
-    async fn run(&self) -> Infallible {
+    async fn run(&self) -> ! {
         loop {
             let mut settled = BTreeSet::new();
             for _ in 0..CHECKS_PER_RESYNC {

@@ -18,7 +18,7 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// The interval between checks, which only read local files.
@@ -46,22 +46,15 @@ pub struct SlowDevice {
 ///
 /// # Errors
 /// There is no Kubernetes configuration.
-pub async fn report_fallback(
-    node: &str,
-    devices: fn() -> Vec<SlowDevice>,
-) -> Result<Infallible, Error> {
+pub async fn report_fallback(node: &str, devices: fn() -> Vec<SlowDevice>) -> Result<!, Error> {
     let kube = holdfast_kubeclient::connect().await?;
     tokio::select! {
-        never = mark_node(&kube, node, devices) => Ok(never),
-        never = tell_claims(&kube, node, devices) => Ok(never),
+        never = mark_node(&kube, node, devices) => never,
+        never = tell_claims(&kube, node, devices) => never,
     }
 }
 
-async fn tell_claims(
-    kube: &kube::Client,
-    node: &str,
-    devices: fn() -> Vec<SlowDevice>,
-) -> Infallible {
+async fn tell_claims(kube: &kube::Client, node: &str, devices: fn() -> Vec<SlowDevice>) -> ! {
     let mut events = Events::new(kube);
     let mut told = BTreeMap::<SlowDevice, Instant>::new();
     loop {
@@ -96,11 +89,7 @@ async fn tell_claim(
     Ok(())
 }
 
-async fn mark_node(
-    kube: &kube::Client,
-    node: &str,
-    devices: fn() -> Vec<SlowDevice>,
-) -> Infallible {
+async fn mark_node(kube: &kube::Client, node: &str, devices: fn() -> Vec<SlowDevice>) -> ! {
     let has_fallback = || devices().iter().any(|device| device.kind == "fuse");
     let mut events = Events::new(kube);
     loop {

@@ -74,7 +74,7 @@ pub use tokens::TokenStore;
 pub use trash::TrashDefault;
 
 use holdfast_api::client::{Client, ClientError};
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// The name of the CSI driver.
@@ -133,28 +133,33 @@ pub async fn control(
     shares: Option<SharePlacement>,
     trash: TrashDefault,
     grants_restricted: bool,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     let kube = holdfast_kubeclient::connect().await?;
     tokio::select! {
-        Some(never) = async { Some(lost?.run(&kube).await) } => Ok(never),
-        Some(never) = async { Some(machines?.run(&kube).await) } => Ok(never),
-        Some(never) = async { Some(spread?.run(&kube).await) } => Ok(never),
-        Some(never) = async { Some(shares?.run(&kube).await) } => Ok(never),
-        never = attachments::run(&kube, client) => Ok(never),
-        never = restricted::run(&kube, client), if grants_restricted => Ok(never),
-        never = claims::run(&kube, client) => Ok(never),
-        never = stored_succession::run(&kube, client) => Ok(never),
-        never = trash.run(&kube, client) => Ok(never),
-        never = minimums::run(&kube, client) => Ok(never),
-        never = missing_keys::run(&kube, client) => Ok(never),
+        never = if_enabled(lost.map(|it| it.run(&kube))) => never,
+        never = if_enabled(machines.map(|it| it.run(&kube))) => never,
+        never = if_enabled(spread.map(|it| it.run(&kube))) => never,
+        never = if_enabled(shares.map(|it| it.run(&kube))) => never,
+        never = attachments::run(&kube, client) => never,
+        never = restricted::run(&kube, client), if grants_restricted => never,
+        never = claims::run(&kube, client) => never,
+        never = stored_succession::run(&kube, client) => never,
+        never = trash.run(&kube, client) => never,
+        never = minimums::run(&kube, client) => never,
+        never = missing_keys::run(&kube, client) => never,
+    }
+}
+
+/// Runs an optional controller, or else waits for ever.
+async fn if_enabled(controller: Option<impl Future<Output = !>>) -> ! {
+    match controller {
+        Some(controller) => controller.await,
+        None => std::future::pending().await,
     }
 }
 
 /// Runs `round` for ever, and pauses for `interval` after each attempt.
-async fn repeat(
-    interval: Duration,
-    mut round: impl AsyncFnMut() -> Result<(), Error>,
-) -> Infallible {
+async fn repeat(interval: Duration, mut round: impl AsyncFnMut() -> Result<(), Error>) -> ! {
     loop {
         persist(interval, &mut round).await;
         sleep(interval).await;

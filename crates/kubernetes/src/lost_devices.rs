@@ -12,7 +12,6 @@ use kube::{
 };
 use std::{
     collections::BTreeSet,
-    convert::Infallible,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -41,7 +40,7 @@ pub async fn restart_pods(
     node: &str,
     pod_logs: Option<&Path>,
     lost: impl Fn() -> BTreeSet<LostMount>,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     let kube = holdfast_kubeclient::connect().await?;
     let on_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
     let mut handled = BTreeSet::new();

@@ -46,7 +46,6 @@ use scheduling_state::{Change, Situation, TAG};
 use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     time::Duration,
 };
 use tokio::time::{Instant, timeout};
@@ -148,7 +147,7 @@ struct Controller<'a> {
 }
 
 impl Machines {
-    pub(crate) async fn run(self, kube: &kube::Client) -> Infallible {
+    pub(crate) async fn run(self, kube: &kube::Client) -> ! {
         let events = Events::new(kube);
         let mut controller = Controller {
             config: &self,

@@ -13,7 +13,7 @@ use kube::{
     api::{ListParams, Patch, PatchParams},
 };
 use serde_json::json;
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The attribute that `holdfast-csi` sets.
@@ -22,7 +22,7 @@ pub(crate) const PENDING: &str = "pendingMinReplicas";
 /// is not undone. The `PENDING` attribute itself is immutable and cannot be removed.
 pub(crate) const RESTORED: &str = "csi.holdfast.internal/min-replicas-restored";
 
-pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
+pub(crate) async fn run(kube: &kube::Client, client: &Client) -> ! {
     tokio::time::sleep(POLL_INTERVAL).await;
     repeat(POLL_INTERVAL, async || reconcile(kube, client).await).await
 }

@@ -11,12 +11,12 @@ use crate::{
 use holdfast_api::client::Client;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::{Api, api::ListParams};
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 /// Each check costs a key server one request for each wrapping key that is in use.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
+pub(crate) async fn run(kube: &kube::Client, client: &Client) -> ! {
     let mut events = Events::new(kube);
     tokio::time::sleep(POLL_INTERVAL).await;
     repeat(POLL_INTERVAL, async || report(kube, client, &mut events).await).await

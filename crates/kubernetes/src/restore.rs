@@ -188,7 +188,7 @@ impl Restore {
             if own.as_ref().map(|it| (&*it.namespace, &*it.claim)) != claim {
                 return Err(ClaimError::NameTaken(name.clone()));
             }
-            return Ok((Outcome::Exists, Some(volume).filter(|_| !self.dry_run), None));
+            return Ok((Outcome::Exists, (!self.dry_run).then_some(volume), None));
         }
         let (Some(state), Some(request)) = (state, request) else {
             return Err(ClaimError::NoState(name.clone()));

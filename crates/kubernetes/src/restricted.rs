@@ -16,7 +16,7 @@ use kube::{
     api::{ListParams, Patch, PatchParams, PostParams},
 };
 use serde_json::json;
-use std::{collections::BTreeSet, convert::Infallible, path::Path, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 use tokio::time::sleep;
 
 const CONFIG_MAP: &str = "holdfast-restricted";
@@ -66,7 +66,7 @@ pub async fn request_token(machine: &str, file: &Path, has_joined: bool) -> Resu
     Ok(())
 }
 
-pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
+pub(crate) async fn run(kube: &kube::Client, client: &Client) -> ! {
     let maps = Api::<ConfigMap>::default_namespaced(kube.clone());
     let granting = repeat(POLL_INTERVAL, async || grant(&maps, client).await);
     let upkeep = async {

@@ -15,7 +15,7 @@ use kube::{
     Api, Client, ResourceExt as _,
     api::{DeleteParams, Preconditions},
 };
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -30,7 +30,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    pub(crate) async fn run(self, kube: &Client) -> Infallible {
+    pub(crate) async fn run(self, kube: &Client) -> ! {
         tokio::time::sleep(POLL_INTERVAL).await;
         repeat(POLL_INTERVAL, async || self.reconcile(kube).await).await
     }

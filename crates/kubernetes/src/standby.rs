@@ -11,7 +11,6 @@ use holdfast_api::{
     standby::{Waiting, announce, is_locked},
 };
 use std::{
-    convert::Infallible,
     fs::{self, File},
     io,
     net::SocketAddr,
@@ -96,10 +95,7 @@ impl Standby {
         Ok(())
     }
 
-    async fn stand_by(
-        &self,
-        mut prove: impl AsyncFnMut() -> Proof,
-    ) -> Result<Infallible, StandbyError> {
+    async fn stand_by(&self, mut prove: impl AsyncFnMut() -> Proof) -> Result<!, StandbyError> {
         // The kubelet runs no readiness probe before `/healthz` has answered.
         loop {
             match prove().await {
@@ -133,7 +129,7 @@ impl Standby {
         };
         tokio::select! {
             cause = disproved => Err(StandbyError::Unfit(cause)),
-            never = answer_probes(&listener) => match never {},
+            never = answer_probes(&listener) => never,
         }
     }
 }
@@ -168,7 +164,7 @@ pub async fn await_standby(client: &Client, data_dir: &Path, limit: Duration) ->
     timeout(limit, appears).await.map_err(late)?
 }
 
-async fn answer_probes(listener: &TcpListener) -> Infallible {
+async fn answer_probes(listener: &TcpListener) -> ! {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => drop(tokio::spawn(timeout(REQUEST_TIMEOUT, answer_probe(stream)))),

@@ -10,7 +10,7 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// A migration sets this annotation to the new PersistentVolume, and waits for its removal.
@@ -31,7 +31,7 @@ fn request(volume: &PersistentVolume) -> Option<Request> {
     Some(Request { handle: csi.volume_handle.clone(), successor })
 }
 
-pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
+pub(crate) async fn run(kube: &kube::Client, client: &Client) -> ! {
     let (api, requests) =
         (Api::<PersistentVolume>::all(kube.clone()), WatchCache::<Request>::new());
     let rounds = async {

@@ -3,7 +3,6 @@
 use crate::Error;
 use holdfast_api::{client::Client, types::AddBackupTarget};
 use std::{
-    convert::Infallible,
     fs, io,
     path::{Path, PathBuf},
     time::Duration,
@@ -29,7 +28,7 @@ pub struct Targets {
 
 impl Targets {
     /// Runs until it is dropped. A target that is no longer declared stays in the cluster.
-    pub async fn maintain(&self, client: &Client) -> Infallible {
+    pub async fn maintain(&self, client: &Client) -> ! {
         let mut states = vec![(None, String::new()); self.declared.len()];
         let mut pause = Duration::ZERO;
         loop {

@@ -13,7 +13,7 @@ use holdfast_api::{
 };
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use kube::{Api, api::PostParams};
-use std::{convert::Infallible, fs, path::PathBuf, time::Duration};
+use std::{fs, path::PathBuf, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// A check asks every node for its status, so it is rare.
@@ -43,7 +43,7 @@ impl TokenStore {
     ///
     /// # Errors
     /// No Kubernetes configuration is available.
-    pub async fn maintain(&self, client: &Client) -> Result<Infallible, Error> {
+    pub async fn maintain(&self, client: &Client) -> Result<!, Error> {
         let secrets = Api::default_namespaced(holdfast_kubeclient::connect().await?);
         loop {
             let before = token_names(client).await;

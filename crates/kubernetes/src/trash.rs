@@ -10,7 +10,7 @@ use holdfast_api::{
 };
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 /// The default must be in force before the first claim can be deleted, so retries are quick.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ pub struct TrashDefault {
 }
 
 impl TrashDefault {
-    pub(crate) async fn run(&self, kube: &kube::Client, client: &Client) -> Infallible {
+    pub(crate) async fn run(&self, kube: &kube::Client, client: &Client) -> ! {
         if self.declared_s.is_some() || self.config_map.is_some() {
             persist(RETRY_PAUSE, async || self.apply(kube, client).await).await;
         }

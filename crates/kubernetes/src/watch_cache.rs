@@ -6,9 +6,7 @@ use kube::{
     api::{ListParams, WatchEvent, WatchParams},
 };
 use serde::de::DeserializeOwned;
-use std::{
-    cell::RefCell, collections::BTreeMap, convert::Infallible, fmt::Debug, pin::pin, time::Duration,
-};
+use std::{cell::RefCell, collections::BTreeMap, fmt::Debug, pin::pin, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt as _;
 
@@ -68,7 +66,7 @@ impl<T: Clone + PartialEq> WatchCache<T> {
         }
     }
 
-    pub(crate) async fn run<K>(&self, api: Api<K>, of: fn(&K) -> Option<T>) -> Infallible
+    pub(crate) async fn run<K>(&self, api: Api<K>, of: fn(&K) -> Option<T>) -> !
     where
         K: Resource + Clone + DeserializeOwned + Debug,
     {

@@ -2,13 +2,14 @@
 //! group's state, its messages, and the Raft state machine.
 
 use crate::group::message;
+use crate::raft::LeaderId;
 use crate::raft::{
     ApplyResult, Entry, LogId, Proposal, RaftId, ReplicatedState, RequestId, repr::EntryRepr,
     snapshot,
 };
 use crate::{Catalogue, Command, CommandOutcome, Rejected};
 use holdfast_types::NodeId;
-use openraft::{EntryPayload, LeaderId};
+use openraft::EntryPayload;
 
 /// Why a snapshot cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

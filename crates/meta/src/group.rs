@@ -18,6 +18,7 @@ mod observer;
 mod peer_history;
 mod presence;
 mod propose;
+mod raft_peer;
 mod receive;
 mod refetch;
 mod resign;
@@ -61,6 +62,8 @@ struct Tuning {
     snapshot_logs: u64,
     /// The entries that are kept before a snapshot, for followers that were briefly unavailable.
     keep_logs: u64,
+    /// The bytes of a snapshot in one message.
+    snapshot_chunk_bytes: usize,
     /// Whether a new cluster starts at the newest feature level. Earlier releases store none.
     raises_at_formation: bool,
     /// Whether a learner must be in the catalogue before it votes. A group without a node around it
@@ -73,6 +76,7 @@ impl Default for Tuning {
         Self {
             snapshot_logs: 2000,
             keep_logs: 500,
+            snapshot_chunk_bytes: 1 << 20,
             raises_at_formation: true,
             awaits_registration: true,
         }

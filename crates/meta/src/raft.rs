@@ -7,8 +7,10 @@ pub(crate) mod state;
 
 use crate::Command;
 use holdfast_types::NodeId;
+use openraft::{BasicNode, type_config::alias};
 use serde::{Deserialize, Serialize};
-use std::{fmt, io::Cursor};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 pub(crate) use state::{ApplyResult, ReplicatedState};
 
@@ -60,23 +62,57 @@ impl Proposal {
     }
 }
 
+/// openraft logs proposals. A command can hold wrapped keys, so only the request's id is shown.
+impl fmt::Display for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "proposal {:032x}", self.request.0)
+    }
+}
+
+/// A membership of these voter sets and members. openraft requires an address for each voter, so one
+/// that is missing becomes empty.
+pub(crate) fn membership(
+    configs: Vec<BTreeSet<RaftId>>,
+    members: impl IntoIterator<Item = (RaftId, BasicNode)>,
+) -> Membership {
+    let voters = configs.iter().flatten().map(|id| (*id, BasicNode::default()));
+    let nodes: BTreeMap<_, _> = voters.chain(members).collect();
+    Membership::new(configs, nodes).unwrap_or_else(|missing| unreachable!("{missing}"))
+}
+
+/// For how long no quorum had answered this leader when Raft published `metrics`.
+#[expect(
+    deprecated,
+    reason = "the age of `last_quorum_acked` would blame a hung store on the peers"
+)]
+pub(crate) fn quorum_silent_ms(metrics: &Metrics) -> Option<u64> {
+    metrics.millis_since_quorum_ack
+}
+
+/// An encoded snapshot of the replicated state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SnapshotData {
+    /// The id is unique, so that a receiver never mixes the chunks of two snapshots.
+    pub(crate) id: String,
+    pub(crate) bytes: Vec<u8>,
+}
+
 openraft::declare_raft_types!(
     /// The type configuration for openraft.
     pub(crate) Types:
         D = Proposal,
         R = ApplyResult,
         NodeId = RaftId,
-        Node = openraft::BasicNode,
-        Entry = openraft::Entry<Types>,
-        SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = openraft::TokioRuntime,
+        Node = BasicNode,
 );
 
-pub(crate) type Raft = openraft::Raft<Types>;
-pub(crate) type Metrics = openraft::RaftMetrics<RaftId, openraft::BasicNode>;
-pub(crate) type Entry = openraft::Entry<Types>;
-pub(crate) type LogId = openraft::LogId<RaftId>;
-pub(crate) type Vote = openraft::Vote<RaftId>;
-pub(crate) type Membership = openraft::Membership<RaftId, openraft::BasicNode>;
-pub(crate) type StoredMembership = openraft::StoredMembership<RaftId, openraft::BasicNode>;
-pub(crate) type StorageError = openraft::StorageError<RaftId>;
+pub(crate) type Raft = openraft::Raft<Types, crate::store::StateMachine>;
+pub(crate) type Metrics = openraft::RaftMetrics<Types>;
+pub(crate) type Entry = alias::EntryOf<Types>;
+pub(crate) type LeaderId = alias::LeaderIdOf<Types>;
+pub(crate) type LogId = alias::LogIdOf<Types>;
+pub(crate) type Vote = alias::VoteOf<Types>;
+pub(crate) type Membership = openraft::Membership<RaftId, BasicNode>;
+pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
+pub(crate) type Snapshot = alias::SnapshotOf<Types, SnapshotData>;
+pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;

@@ -8,7 +8,8 @@
 //! any that the old group can have granted.
 
 use crate::group::message::{self, Envelope, GroupRequest, GroupResponse};
-use crate::raft::{LogId, Membership, RaftId, ReplicatedState, StoredMembership};
+use crate::raft::{self, LeaderId};
+use crate::raft::{LogId, RaftId, ReplicatedState, StoredMembership};
 use crate::store::{MetaStore, ReplayedState};
 use crate::{
     Catalogue, CatalogueExport, Command, DiskSpec, Incarnation, LabelReport, MetaError, NodeSpec,
@@ -16,7 +17,7 @@ use crate::{
 };
 use holdfast_trust::{Grants, TrustStore};
 use holdfast_types::{ClusterId, DiskId, Epoch, NodeId};
-use openraft::{BasicNode, LeaderId};
+use openraft::BasicNode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
@@ -223,7 +224,7 @@ fn begin(export: &CatalogueExport, node: NodeId, incarnation: Incarnation) -> Re
     let peer = || catalogue.node(node).map(|node| node.peer.clone()).unwrap_or_default();
     let addr = listed.map_or_else(peer, |(_, node)| node.addr.clone());
     let only = vec![BTreeSet::from([RaftId(node)])];
-    let membership = Membership::new(only, BTreeMap::from([(RaftId(node), BasicNode { addr })]));
+    let membership = raft::membership(only, [(RaftId(node), BasicNode { addr })]);
     ReplicatedState {
         last: Some(last),
         membership: StoredMembership::new(Some(last), membership),

@@ -37,7 +37,10 @@ use error::DatabaseError;
 use holdfast_io::crashsafe;
 use holdfast_io::waits::{Dependency, Wait};
 use holdfast_types::NodeId;
-use redb::{Database, Durability, ReadableDatabase as _, TableDefinition, WriteTransaction};
+use redb::{
+    Database, Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition,
+    WriteTransaction,
+};
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};

@@ -89,7 +89,7 @@ fn table_sector_bytes(head: &[u8], size_bytes: u64) -> Option<u64> {
         let bytes = entry[at..at + 4].iter().rev();
         bytes.fold(0, |number, byte| number << 8 | u64::from(*byte))
     };
-    let ends = head[ENTRIES].chunks_exact(16).filter(|entry| entry[4] != 0);
+    let ends = head[ENTRIES].as_chunks::<16>().0.iter().filter(|entry| entry[4] != 0);
     let end = ends.map(|entry| number(entry, 8) + number(entry, 12)).max()?;
     (end * 512 <= size_bytes && end * 4096 > size_bytes).then_some(512)
 }

@@ -1,7 +1,7 @@
 //! An IPv4 address that moves with a share's server, for hosts on one Ethernet segment.
 
 use crate::Error;
-use std::{convert::Infallible, net::Ipv4Addr, process::Stdio, time::Duration};
+use std::{net::Ipv4Addr, process::Stdio, time::Duration};
 use tokio::{
     process::Command,
     time::{sleep, timeout},
@@ -33,14 +33,14 @@ impl FloatingAddress {
     }
 
     /// Adds, announces and renews the address, until that fails or the future is dropped.
-    pub(crate) async fn hold(&self) -> Result<Infallible, Error> {
+    pub(crate) async fn hold(&self) -> Result<!, Error> {
         let renew = || self.change("replace", &["valid_lft", LIFETIME_S, "preferred_lft", "0"]);
         renew().await?;
         let announce = async {
             let ip = self.ip.to_string();
             run("arping", &["-U", "-c", ANNOUNCEMENTS, "-I", &self.interface, &ip]).await
         };
-        let keep = async || -> Result<Infallible, Error> {
+        let keep = async || -> Result<!, Error> {
             loop {
                 sleep(RENEWAL_INTERVAL).await;
                 renew().await?;

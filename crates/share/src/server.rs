@@ -15,7 +15,7 @@ use holdfast_api::{client::Client, types::VolumeStatus};
 use holdfast_device::{DeviceChoice, DeviceSpec, ListedDevice, Mount};
 use holdfast_io::mountinfo;
 use rustix::mount::{MountFlags, mount_remount};
-use std::{convert::Infallible, fs::File, net::TcpListener, path::Path, pin::pin, time::Duration};
+use std::{fs::File, net::TcpListener, path::Path, pin::pin, time::Duration};
 use tokio::{
     runtime::Handle,
     sync::watch,
@@ -163,7 +163,7 @@ impl Running {
                 self.gate.drain().await;
                 Err(Error::Waiting("another machine is taking over".to_owned()))
             }
-            never = sync(&root) => match never {},
+            never = sync(&root) => never,
             Some(Err(error)) = async { Some(self.address.as_ref()?.hold().await) } => Err(error),
         };
         // Forward pending replies only on a clean stop. After a failure they could be I/O errors,
@@ -264,7 +264,7 @@ async fn watch_device(volume: &str) -> Error {
     }
 }
 
-async fn sync(root: &Path) -> Infallible {
+async fn sync(root: &Path) -> ! {
     loop {
         sleep(SYNC_INTERVAL).await;
         let root = root.to_owned();

@@ -1,6 +1,6 @@
 //! Seeded randomness: the only source of chance in a simulation.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::ops::Range;
 

@@ -3,7 +3,7 @@
 
 use crate::{refusal, trim};
 use jiff::{
-    Timestamp, Zoned,
+    Timestamp, ZonedDateTime,
     civil::{DateTime, Time},
     fmt::temporal::{DateTimeParser, Pieces},
     tz::{AmbiguousOffset, Offset, TimeZone},
@@ -80,7 +80,7 @@ pub fn resolve(
     let inline = match (pieces.to_numeric_offset(), bracketed) {
         (Some(offset), Some(name)) => {
             zone(name, &machine)?;
-            text.parse::<Zoned>().map_err(|_| {
+            text.parse::<ZonedDateTime>().map_err(|_| {
                 format!("the zone {name} does not have the offset {offset} at {civil}")
             })?;
             Some(TimeZone::fixed(offset))

@@ -5,7 +5,7 @@ use crate::{
     AppendError, Entry, EntryId, LogEndKind, Position, RecoverError, RecoveryStart, RingConfig,
     test_log::{Cut, Seen, TestLog},
 };
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 

@@ -141,7 +141,11 @@ impl<'a> EntryHeader<'a> {
 
     /// The block checksums, in address order.
     pub(crate) fn crcs(&self) -> impl Iterator<Item = u32> + use<'a> {
-        self.crcs.chunks_exact(4).map(|raw| u32::from_le_bytes([raw[0], raw[1], raw[2], raw[3]]))
+        self.crcs
+            .as_chunks::<4>()
+            .0
+            .iter()
+            .map(|raw| u32::from_le_bytes([raw[0], raw[1], raw[2], raw[3]]))
     }
 }
 

@@ -164,5 +164,5 @@ pub struct SlotCopy {
     /// `block_crc` (not bound) of each block in `mask`, in address order.
     pub crcs: BlockCrcs,
     /// The blocks in `mask`, in address order, in runs.
-    pub data: smallvec::SmallVec<[Buf; 2]>,
+    pub data: smallvec::SmallVec<Buf, 2>,
 }

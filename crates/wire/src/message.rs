@@ -402,7 +402,7 @@ fn flag_with_auth(flags: u8) -> Result<(bool, bool), BodyError> {
 fn take_segments(
     reader: &mut BodyReader<'_>,
     payload: &mut PayloadReceiver,
-) -> Result<SmallVec<[Buf; 2]>, BodyError> {
+) -> Result<SmallVec<Buf, 2>, BodyError> {
     let mut segments = SmallVec::new();
     for _ in 0..reader.count(2)? {
         let piece = reader.u16()?;
@@ -414,7 +414,7 @@ fn take_segments(
             segments.push(Buf::zeroes(blocks * BLOCK_BYTES));
             continue;
         }
-        let mut crcs = SmallVec::<[u32; PIECE_BLOCKS_MAX]>::new();
+        let mut crcs = SmallVec::<u32, PIECE_BLOCKS_MAX>::new();
         for _ in 0..blocks {
             crcs.push(reader.u32()?);
         }

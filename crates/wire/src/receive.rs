@@ -29,7 +29,7 @@ const PIECES_MAX: usize = 16;
 const SPARE_MAX: usize = 16;
 
 /// The destination buffers of one vectored read.
-pub type ReadSlices<'a> = SmallVec<[IoSliceMut<'a>; PIECES_MAX + 1]>;
+pub type ReadSlices<'a> = SmallVec<IoSliceMut<'a>, { PIECES_MAX + 1 }>;
 
 /// Reassembles the frames of one connection from its byte stream. After an error, the connection
 /// must be closed.

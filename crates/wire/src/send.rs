@@ -67,6 +67,6 @@ impl SendQueue {
     /// # Panics
     /// If `sent` exceeds the number of queued bytes.
     pub fn advance(&mut self, sent: usize) {
-        self.outbox.advance(sent, |never| match never {});
+        self.outbox.advance(sent, |never| never);
     }
 }

@@ -83,7 +83,7 @@ pub enum ToReplica {
 #[derive(Clone, Debug, Default)]
 pub struct ReadSegments {
     /// Whole blocks in address order.
-    pub data: SmallVec<[Buf; 2]>,
+    pub data: SmallVec<Buf, 2>,
     /// For an encrypted volume, the authentication metadata of each requested block.
     pub auth: BlockAuths,
 }

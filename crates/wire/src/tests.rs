@@ -10,7 +10,7 @@ use crate::{
 };
 use holdfast_io::{Buf, BufPool};
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Epoch, Lsn, StripeId};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 mod encrypted;

@@ -223,9 +223,9 @@ pub(super) enum WriteStage {
 #[derive(Debug)]
 pub(super) enum WriteBody {
     /// The client's buffers, whose edge blocks may still need to be completed.
-    Filling(SmallVec<[BufMut; 1]>),
+    Filling(SmallVec<BufMut, 1>),
     /// Whole blocks, split at multiples of 256 KiB of the volume offset.
-    Data(SmallVec<[Buf; 1]>),
+    Data(SmallVec<Buf, 1>),
     Discard,
     Zero {
         /// The first and last block, if only part of them is zeroed.

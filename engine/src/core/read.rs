@@ -318,7 +318,7 @@ fn bytes(segments: &ReadSegments) -> u64 {
 
 /// Narrows `segments` to the `len` bytes that start at offset `skip`.
 fn trim(mut segments: Segments, mut skip: usize, mut len: usize) -> Segments {
-    segments.retain(|segment| {
+    segments.retain_mut(|segment| {
         let start = skip.min(segment.len());
         let take = len.min(segment.len() - start);
         skip -= start;

@@ -64,7 +64,7 @@ impl Admission<'_> {
                 range,
                 next: block,
                 last: Lsn::ZERO,
-                head: Some(good).filter(|_| !active(Mutant::MendedBlind)),
+                head: (!active(Mutant::MendedBlind)).then_some(good),
                 tail: None,
                 compare: None,
                 auth_metadata: BlockAuths::NONE,

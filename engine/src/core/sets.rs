@@ -346,7 +346,7 @@ impl SetChanger<'_> {
             dispensable.contains(member.id)
                 && (member.is(LinkState::Lost) || !full && member.absent_since.is_some_and(since))
         };
-        let mut gone: SmallVec<[&MemberProgress; MEMBERS_MAX as usize]> =
+        let mut gone: SmallVec<&MemberProgress, { MEMBERS_MAX as usize }> =
             self.members.iter().filter(gone).collect();
         gone.sort_by_key(|m| (!m.suspect, !m.is(LinkState::Lost), m.absent_since));
         let spare = self.surplus_member(streaming).filter(|id| dispensable.contains(*id));

@@ -284,10 +284,7 @@ impl ShardHandle {
     }
 
     /// Removes a disk that holds no replicas or has failed.
-    pub async fn remove_disk(
-        &self,
-        disk: DiskId,
-    ) -> Result<(), DiskChangeError<std::convert::Infallible>> {
+    pub async fn remove_disk(&self, disk: DiskId) -> Result<(), DiskChangeError<!>> {
         self.of_disk(disk).run(move |shard| async move { shard.remove_disk(disk).await }).await?
     }
 

@@ -134,7 +134,7 @@ impl ShardState {
                     Frame::Question(question) => ServerInput::Question(conn, question),
                     _ => unreachable!("the link filters frame kinds"),
                 });
-                Ok::<_, std::convert::Infallible>(())
+                Ok::<_, !>(())
             };
             let unsent = |bytes| arrived(ServerInput::Unsent(conn, bytes as u64));
             let why = link.run_reporting(take, unsent).await;
@@ -168,7 +168,7 @@ pub(super) async fn fetch(
                     unreachable!("the link filters frame kinds");
                 };
                 inner.core.borrow_mut().arrived(ServerInput::Answer(pull, answer));
-                Ok::<_, std::convert::Infallible>(())
+                Ok::<_, !>(())
             })
             .await
         }

@@ -11,7 +11,7 @@ use crate::{
 use holdfast_io::{BackingFile, BufPool, DiskWake};
 use holdfast_replica::{Event, NewVolume, ReadError, SlotDigest, Tag};
 use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, StripeId};
-use std::{convert::Infallible, io, rc::Rc, sync::Arc};
+use std::{io, rc::Rc, sync::Arc};
 use tokio::{sync::oneshot, task::spawn_local, time::timeout};
 
 impl ShardHandle {
@@ -310,7 +310,7 @@ impl Shard {
     /// # Errors
     ///
     /// Fails in the same cases as that method.
-    pub async fn remove_disk(&self, disk: DiskId) -> Result<(), DiskChangeError<Infallible>> {
+    pub async fn remove_disk(&self, disk: DiskId) -> Result<(), DiskChangeError<!>> {
         let inner = &self.inner;
         {
             let mut core = inner.core.borrow_mut();

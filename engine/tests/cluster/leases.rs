@@ -9,7 +9,7 @@ use holdfast_engine::lease::{LeaseHolder, held_ms};
 use holdfast_replica::LeaseGranter;
 use holdfast_types::{Epoch, NodeId, StripeId};
 use holdfast_wire::peer::{LeaseGrant, LeaseRenewal};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::collections::VecDeque;
 

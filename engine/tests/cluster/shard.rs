@@ -10,7 +10,7 @@ use holdfast_io::{BackendChoice, BootClock, Clock as _};
 use holdfast_replica::NewVolume;
 use holdfast_testkit::nbd::pattern;
 use holdfast_types::{DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, StripeId};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tempfile::TempDir;
 

@@ -3,7 +3,7 @@
 use super::{client::Client, node::*, rig::*};
 use holdfast_block::{Op, Reply};
 use holdfast_engine::{Encryption, runtime::Shard};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use std::time::{Duration, Instant};
 

@@ -96,7 +96,7 @@ fn between(payload: &mut Payload, from: usize, to: usize) -> impl Iterator<Item 
 }
 
 /// The destination buffers of one vectored read, in order.
-pub type ReadBuffers<'a> = SmallVec<[IoSliceMut<'a>; PARTS_MAX + 1]>;
+pub type ReadBuffers<'a> = SmallVec<IoSliceMut<'a>, { PARTS_MAX + 1 }>;
 
 #[derive(Debug)]
 pub(crate) struct ReceiveBuffer {

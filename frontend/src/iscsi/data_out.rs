@@ -47,7 +47,7 @@ pub(super) struct DataOutState {
     /// The number of bytes received, including discarded ones.
     received_bytes: u32,
     /// The outstanding bursts, in order.
-    bursts: SmallVec<[Burst; 2]>,
+    bursts: SmallVec<Burst, 2>,
     /// The end offset of the data that was solicited or may arrive unsolicited.
     asked: u32,
     /// The number of R2Ts issued.

@@ -2,7 +2,7 @@ use super::*;
 use crate::nbd::proto::{OPTION_MAGIC, OPTION_REPLY_MAGIC, transmission_flag as tf};
 use holdfast_block::Geometry;
 use holdfast_testkit::{device::geometry, nbd::option_bytes};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 struct Directory(Vec<Export>);

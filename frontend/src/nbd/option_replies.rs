@@ -31,9 +31,9 @@ pub(super) fn send(out: &mut Vec<u8>, option: u32, kind: u32, data: &[&[u8]]) {
 
 pub(super) fn send_info(out: &mut Vec<u8>, option: u32, kind: u16, data: &[&[u8]]) {
     let kind = kind.to_be_bytes();
-    let mut pieces: SmallVec<[&[u8]; 4]> = SmallVec::new();
+    let mut pieces: SmallVec<&[u8], 4> = SmallVec::new();
     pieces.push(&kind);
-    pieces.extend_from_slice(data);
+    pieces.extend_from_slice_copy(data);
     send(out, option, reply::INFO, &pieces);
 }
 

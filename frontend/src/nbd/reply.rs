@@ -17,7 +17,7 @@ pub const EXTENTS_MAX: usize = 8192;
 const EXTENT_BYTES_MAX_32: u64 = 0xffff_0000;
 
 /// A buffer for encoding a message. It fits every reply except block status.
-pub type Bytes = SmallVec<[u8; 64]>;
+pub type Bytes = SmallVec<u8, 64>;
 
 /// The request fields that its replies repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,9 +64,9 @@ impl Encoder {
             Mode::Structured | Mode::Extended => {
                 let len = 6 + message.len() as u64;
                 let mut bytes = self.chunk(echo, chunk::ERROR, true, len);
-                bytes.extend_from_slice(&(error as u32).to_be_bytes());
-                bytes.extend_from_slice(&(message.len() as u16).to_be_bytes());
-                bytes.extend_from_slice(message.as_bytes());
+                bytes.extend_from_slice_copy(&(error as u32).to_be_bytes());
+                bytes.extend_from_slice_copy(&(message.len() as u16).to_be_bytes());
+                bytes.extend_from_slice_copy(message.as_bytes());
                 bytes
             }
         }
@@ -79,9 +79,9 @@ impl Encoder {
     #[must_use]
     pub fn error_at(&self, echo: Echo, error: Errno, at: u64) -> Bytes {
         let mut bytes = self.chunk(echo, chunk::ERROR_OFFSET, true, 14);
-        bytes.extend_from_slice(&(error as u32).to_be_bytes());
-        bytes.extend_from_slice(&0_u16.to_be_bytes());
-        bytes.extend_from_slice(&at.to_be_bytes());
+        bytes.extend_from_slice_copy(&(error as u32).to_be_bytes());
+        bytes.extend_from_slice_copy(&0_u16.to_be_bytes());
+        bytes.extend_from_slice_copy(&at.to_be_bytes());
         bytes
     }
 
@@ -102,7 +102,7 @@ impl Encoder {
     pub fn data_chunk(&self, echo: Echo, at: u64, len: u32, last: bool) -> Bytes {
         assert!(len > 0, "a chunk has at least one byte");
         let mut bytes = self.chunk(echo, chunk::OFFSET_DATA, last, 8 + u64::from(len));
-        bytes.extend_from_slice(&at.to_be_bytes());
+        bytes.extend_from_slice_copy(&at.to_be_bytes());
         bytes
     }
 
@@ -114,8 +114,8 @@ impl Encoder {
     pub fn hole_chunk(&self, echo: Echo, at: u64, len: u32, last: bool) -> Bytes {
         assert!(len > 0, "a chunk has at least one byte");
         let mut bytes = self.chunk(echo, chunk::OFFSET_HOLE, last, 12);
-        bytes.extend_from_slice(&at.to_be_bytes());
-        bytes.extend_from_slice(&len.to_be_bytes());
+        bytes.extend_from_slice_copy(&at.to_be_bytes());
+        bytes.extend_from_slice_copy(&len.to_be_bytes());
         bytes
     }
 
@@ -159,9 +159,9 @@ impl Encoder {
                 self.chunk(echo, chunk::BLOCK_STATUS, true, 4 + descriptors)
             }
         };
-        head.extend_from_slice(&ALLOCATION_ID.to_be_bytes());
+        head.extend_from_slice_copy(&ALLOCATION_ID.to_be_bytes());
         if self.mode == Mode::Extended {
-            head.extend_from_slice(&u32::to_be_bytes(count));
+            head.extend_from_slice_copy(&u32::to_be_bytes(count));
         }
         scratch.splice(0..0, head);
         scratch
@@ -212,7 +212,7 @@ fn header<const N: usize>(fields: [&[u8]; N]) -> Bytes {
         bytes[len..][..field.len()].copy_from_slice(field);
         len += field.len();
     }
-    Bytes::from_buf_and_len(bytes, len)
+    Bytes::inline_with_length(bytes, len)
 }
 
 /// Merges adjacent extents of the same state, drops empty ones, and truncates at `limit` bytes.

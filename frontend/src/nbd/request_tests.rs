@@ -6,7 +6,7 @@ use command::{
 use command_flag::{DF, FAST_ZERO, FUA, NO_HOLE, PAYLOAD_LEN, REQ_ONE};
 use holdfast_block::{ArrivalOrder, Geometry};
 use holdfast_testkit::device::geometry;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 const SIZE: u64 = 1 << 32;

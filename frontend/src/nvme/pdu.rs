@@ -303,7 +303,7 @@ pub(super) fn drain(outbox: &mut Outbox) -> Vec<u8> {
     while !outbox.is_empty() {
         let (pieces, total) = outbox.gather();
         pieces.into_iter().for_each(|piece| bytes.extend_from_slice(&piece));
-        outbox.advance(total, |never| match never {});
+        outbox.advance(total, |never| never);
     }
     bytes
 }

@@ -297,7 +297,7 @@ impl RelayCore {
     /// Records that the first `bytes` bytes of the gathered output were sent.
     pub fn sent(&mut self, bytes: usize) {
         if let Some(connection) = &mut self.connection {
-            connection.outbox.advance(bytes, |never| match never {});
+            connection.outbox.advance(bytes, |never| never);
         }
     }
 

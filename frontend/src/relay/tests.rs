@@ -12,7 +12,7 @@ use holdfast_block::{
 };
 use holdfast_io::{BufPool, net::Hangup};
 use holdfast_testkit::device::{MemoryDevice, Peer, flat, geometry};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::{
     cell::RefCell,

@@ -104,7 +104,7 @@ pub enum NexusEvent {
 
 /// Truncates `data` to at most `len` bytes.
 pub(super) fn truncate_segments(data: &mut Segments, mut len: usize) {
-    data.retain(|piece| {
+    data.retain_mut(|piece| {
         let keep = piece.len().min(len);
         if keep < piece.len() && keep > 0 {
             *piece = piece.slice(0..keep);

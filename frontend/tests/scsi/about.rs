@@ -63,7 +63,7 @@ fn every_command_that_is_reported_is_known_and_described() {
     let all = host.ask(&opcodes(0, 0, 0))[4..].to_vec();
     let timed = host.ask(&opcodes(0x80, 0, 0))[4..].to_vec();
     assert_eq!(timed.len() / 20, all.len() / 8);
-    for known in all.chunks_exact(8) {
+    for known in all.as_chunks::<8>().0 {
         let (opcode, action, has_actions) = (known[0], known[3], known[5] & 1 != 0);
         let (right, wrong) = if has_actions { (2, 1) } else { (1, 2) };
         let one = host.ask(&opcodes(right, opcode, action));

@@ -250,7 +250,9 @@ fn unmapped_blocks_read_as_zeroes_and_are_reported_as_deallocated() {
     let status = sixteen(0x9e, 0x12, 4, 255);
     let data = bytes(&host.command(&status, In(255), &[]));
     let extents: Vec<(u8, u8, u8)> = data[8..]
-        .chunks_exact(16)
+        .as_chunks::<16>()
+        .0
+        .iter()
         .take(3)
         .map(|extent| (extent[7], extent[11], extent[12]))
         .collect();

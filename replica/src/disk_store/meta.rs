@@ -70,7 +70,7 @@ const TRANSFORM_ENCRYPTED: u8 = 1;
 pub(super) const RECORD_SLOTS_MAX: usize = RECORD_BLOCKS_MAX / SLOT_BLOCKS;
 
 /// Physical slots of a fresh write, in address order.
-pub type FreshSlots = SmallVec<[u64; RECORD_SLOTS_MAX]>;
+pub type FreshSlots = SmallVec<u64, RECORD_SLOTS_MAX>;
 
 /// The decoded metadata of a WAL entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

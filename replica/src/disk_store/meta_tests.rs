@@ -23,7 +23,7 @@ fn samples() -> Vec<(EntryMeta, &'static str)> {
                 carried: true,
                 ..meta(record(MetaOp::Fresh {
                     range: run(32, 32),
-                    slots: FreshSlots::from_slice(&[9, 0x0807_0605_0403_0201]),
+                    slots: FreshSlots::from([9, 0x0807_0605_0403_0201]),
                 }))
             },
             "01020100000000000000000000000000000000a1\

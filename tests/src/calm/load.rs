@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::nbd::{Connection, Request, wire};
 use crate::{Error, Result};
 use futures_util::future::try_join_all;
-use rand::{Rng as _, RngCore as _, SeedableRng as _};
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use std::ops::Range;
 use std::time::Duration;

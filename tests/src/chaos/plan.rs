@@ -2,7 +2,7 @@
 //! consists of *phases* of overlapping faults, each followed by quiescence.
 
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::fmt;
 

@@ -9,7 +9,7 @@ use crate::verify::client::Client;
 use crate::verify::instant::PointInTime;
 use crate::{Error, Result};
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use std::cell::Cell;
 use std::collections::BTreeMap;

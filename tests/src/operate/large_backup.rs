@@ -8,7 +8,7 @@ use super::world::World;
 use crate::chaos::FaultKind;
 use crate::chaos::injector::{FaultEdge, blocking};
 use crate::nbd::Connection;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use serde_json::json;
 use std::ops::Range;

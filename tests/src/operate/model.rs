@@ -1,7 +1,7 @@
 //! The model of a volume: every state that it has had, and when it may have had it.
 
 use super::failure::{Checked, Failure, require};
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use std::ops::Range;
 use std::rc::Rc;

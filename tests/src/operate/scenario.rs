@@ -3,7 +3,7 @@
 use super::Sickness;
 use crate::chaos::Campaign;
 use crate::machine::Machine;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use std::cell::RefCell;
 use std::ops::Range;

@@ -22,7 +22,7 @@
 
 use super::instant::{Candidate, PointInTime};
 use super::pattern::SectorContent;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
@@ -57,7 +57,7 @@ impl Value {
     }
 }
 
-type Sector = SmallVec<[Value; 2]>;
+type Sector = SmallVec<Value, 2>;
 
 /// A read that returned a value that the history does not allow.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,14 +87,14 @@ impl History {
     /// A volume of `sectors` that reads as zeroes.
     #[must_use]
     pub fn new(sectors: u64) -> History {
-        let zero: Sector = smallvec![Value {
+        let zero: Sector = SmallVec::from([Value {
             content: Content::Zero,
             op: 0,
             issued: 0,
             bound: 0,
             happened: true,
             died: NEVER,
-        }];
+        }]);
         History {
             sectors: vec![zero; sectors as usize],
             clock: 0,

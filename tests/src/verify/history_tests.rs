@@ -157,7 +157,7 @@ fn values_that_no_read_can_return_are_dropped() {
 /// random instant between issue and answer, or never when the server dies first.
 #[test]
 fn a_correct_register_causes_no_violation() {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     struct Pending {
         op: u64,
         content: Content,

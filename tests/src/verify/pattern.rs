@@ -51,7 +51,7 @@ pub fn fill(seed: u64, op: u64, first_sector: u64, data: &mut [u8]) {
     assert!(data.len().is_multiple_of(SECTOR_BYTES), "whole sectors");
     for (sector, bytes) in (first_sector..).zip(data.chunks_exact_mut(SECTOR_BYTES)) {
         let start = start(seed, op, sector);
-        for (index, word) in bytes.chunks_exact_mut(8).enumerate() {
+        for (index, word) in bytes.as_chunks_mut::<8>().0.iter_mut().enumerate() {
             let value = match index {
                 0 => MAGIC ^ seed,
                 1 => op,

@@ -4,7 +4,7 @@
 use super::client::{Client, Load, Target};
 use super::report::Report;
 use crate::{Error, Result};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::time::{Duration, Instant};
 

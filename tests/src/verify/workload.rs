@@ -2,7 +2,7 @@
 
 use super::SECTOR_BYTES;
 use crate::nbd::wire;
-use rand::Rng;
+use rand::RngExt;
 
 /// The server's unit of allocation. Writes of whole slots take another path than partial ones.
 const SLOT_BYTES: u64 = 64 << 10;
@@ -49,7 +49,7 @@ pub struct Operation {
 
 impl WorkloadLimits {
     /// The next operation.
-    pub fn draw(&self, rng: &mut impl Rng) -> Operation {
+    pub fn draw(&self, rng: &mut impl RngExt) -> Operation {
         const BLOCK: u64 = holdfast_types::BLOCK_BYTES as u64;
         if self.single_blocks {
             let command = if rng.random_ratio(3, 4) { wire::CMD_WRITE } else { wire::CMD_READ };

@@ -13,7 +13,7 @@ mod qemu;
 mod restart;
 
 use holdfast_tests::fixture::Fixture;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::path::Path;
 
 const MIB: u64 = 1 << 20;

@@ -7,7 +7,7 @@ use futures_util::{
     StreamExt as _,
     future::{self, BoxFuture},
 };
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use std::{
     collections::BTreeSet,
     ops::Range,

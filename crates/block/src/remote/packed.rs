@@ -4,7 +4,7 @@ use crate::{ClientIdentity, Extent, Op, Payload, Reply, Segments};
 use holdfast_io::{BufPool, Parcel};
 use smallvec::SmallVec;
 
-type Parcels = SmallVec<[Parcel; 1]>;
+type Parcels = SmallVec<Parcel, 1>;
 
 pub(super) enum PackedOp {
     Read { offset: u64, len: u32 },

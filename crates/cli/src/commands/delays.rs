@@ -2,7 +2,7 @@
 
 use crate::{args::ApiArgs, print::remark};
 use holdfast_api::types::Cause;
-use std::{collections::BTreeSet, convert::Infallible, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 /// The time before each request for the cluster's conditions.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -11,11 +11,11 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub(super) async fn explained<T>(api: &ApiArgs, work: impl Future<Output = T>) -> T {
     tokio::select! {
         done = work => done,
-        never = Box::pin(name_dependencies(api)) => match never {},
+        never = Box::pin(name_dependencies(api)) => never,
     }
 }
 
-async fn name_dependencies(api: &ApiArgs) -> Infallible {
+async fn name_dependencies(api: &ApiArgs) -> ! {
     let mut named = BTreeSet::new();
     loop {
         tokio::time::sleep(INTERVAL).await;

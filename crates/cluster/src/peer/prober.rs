@@ -43,7 +43,7 @@ async fn watch_lateness(links: &PeerPool) {
 }
 
 async fn run_rounds(links: &PeerPool, meta: &MetaGroup, here: &str) {
-    for round in 1_usize.. {
+    for round in 1..usize::MAX {
         let (next_round, status) = (sleep(ROUND), meta.status());
         let needs_paths = status.leader.is_none() || links.paths.lock().has_suspicion();
         let peers = peers(links, meta, needs_paths);

@@ -80,7 +80,7 @@ struct Other {
 async fn shard() -> ShardHandle {
     let (proposals, _) = tokio::sync::mpsc::channel(1);
     let build = move || {
-        Ok::<_, std::convert::Infallible>(ShardParts {
+        Ok::<_, !>(ShardParts {
             pool: BufPool::new(1 << 20),
             disks: Vec::new(),
             node: NodeId::from_u128(2),

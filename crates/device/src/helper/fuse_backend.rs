@@ -14,7 +14,6 @@ use holdfast_frontend::nbd::Mode;
 use holdfast_io::loop_device;
 use std::{
     cell::RefCell,
-    convert::Infallible,
     io,
     path::{Path, PathBuf},
     rc::Rc,
@@ -51,7 +50,7 @@ pub(super) async fn serve_device(helper: &Helper, offer: Option<Offer>) -> Resul
         tokio::select! {
             biased;
             served = fuse.serve(helper) => served,
-            never = fuse.uplink.run(helper) => match never {},
+            never = fuse.uplink.run(helper) => never,
         }
     };
     let keep = async {
@@ -59,12 +58,12 @@ pub(super) async fn serve_device(helper: &Helper, offer: Option<Offer>) -> Resul
             Some(device) => device,
             None => fuse.create_loop_device(helper, name).await?,
         };
-        Ok::<_, HelperError>(fuse.handle_signals(helper, device).await)
+        fuse.handle_signals(helper, device).await
     };
     tokio::select! {
         biased;
         served = repolling(relay) => served.map_err(|error| HelperError::Kernel("FUSE", error)),
-        Err(why) = keep => Err(why),
+        failed = keep => failed,
     }
 }
 
@@ -114,7 +113,7 @@ impl FuseDevice {
         Ok(device)
     }
 
-    async fn handle_signals(&self, helper: &Helper, device: PathBuf) -> Infallible {
+    async fn handle_signals(&self, helper: &Helper, device: PathBuf) -> ! {
         let uplink = &self.uplink;
         loop {
             let device = device.clone();

@@ -149,7 +149,7 @@ async fn serve(
     tokio::select! {
         biased;
         served = answer(helper, &uplink, links, index, kernel) => served,
-        never = uplink.run(helper) => match never {},
+        never = uplink.run(helper) => never,
         never = keep => never,
     }
 }

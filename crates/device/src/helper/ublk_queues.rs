@@ -106,7 +106,7 @@ impl QueueThread {
         tokio::select! {
             biased;
             served = server.serve() => self.send(QueueEvent::Ended(served)),
-            never = uplink.run(&self) => match never {},
+            never = uplink.run(&self) => never,
             never = follow => never,
         }
     }

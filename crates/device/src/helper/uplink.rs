@@ -13,7 +13,6 @@ use holdfast_io::{BufPool, BusyPoll, net::Stream};
 use holdfast_types::IdMap;
 use std::{
     cell::{Cell, RefCell},
-    convert::Infallible,
     future::{pending, poll_fn},
     io,
     path::Path,
@@ -135,14 +134,14 @@ impl Uplink {
     }
 
     /// Forwards requests to the node, and fails them once the device has failed.
-    pub(super) async fn run(&self, owner: &impl UplinkOwner) -> Infallible {
+    pub(super) async fn run(&self, owner: &impl UplinkOwner) -> ! {
         tokio::select! {
             biased;
             () = self.relay.run(|| self.connect(owner)) => {}
-            never = self.forward_completions() => match never {},
-            never = self.watch(owner) => match never {},
+            never = self.forward_completions() => never,
+            never = self.watch(owner) => never,
             () = self.ends.notified() => {}
-            never = self.busy_poll() => match never {},
+            never = self.busy_poll() => never,
         }
         // Dropping the relay's future has closed the connection, so no request is sent after it has
         // been reported as failed.
@@ -188,7 +187,7 @@ impl Uplink {
     }
 
     /// Passes the relay's completions to the sessions that submitted the requests.
-    async fn forward_completions(&self) -> Infallible {
+    async fn forward_completions(&self) -> ! {
         poll_fn(|cx| {
             while self.session.poll_ready(cx).is_ready()
                 && let Some(done) = self.session.try_next()
@@ -205,7 +204,7 @@ impl Uplink {
 
     /// Polls for the replies to reads instead of sleeping (ADR 0061). A write takes too long for
     /// that, and polling for the next request takes the core from the kernel and the application.
-    async fn busy_poll(&self) -> Infallible {
+    async fn busy_poll(&self) -> ! {
         let mut policy = BusyPoll::new(POLL_MAX, Instant::now());
         loop {
             // The task that submits reads also polls this future, so it needs no waker.
@@ -227,7 +226,7 @@ impl Uplink {
 
     /// Finds out why requests stall. A node whose volume has no quorum keeps its connections open
     /// and silent, like one with slow disks. Only a new connection is told the reason.
-    async fn watch(&self, owner: &impl UplinkOwner) -> Infallible {
+    async fn watch(&self, owner: &impl UplinkOwner) -> ! {
         loop {
             let (waited, answers) = (!self.in_flight.borrow().is_empty(), self.answers.get());
             let is_stalled =

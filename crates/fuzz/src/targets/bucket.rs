@@ -44,7 +44,7 @@ impl Bucket {
 
     fn read(&self, name: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
         assert!(!range.is_empty(), "S3 refuses an empty range");
-        let counted = self.reads_left.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(1));
+        let counted = self.reads_left.try_update(Relaxed, Relaxed, |it| it.checked_sub(1));
         counted.map_err(|_| StoreError::Failed("too many reads".to_owned()))?;
         let data = self.objects().get(name).cloned().ok_or(StoreError::NotFound)?;
         let clamp = |offset: u64| data.len().min(offset as usize);

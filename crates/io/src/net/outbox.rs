@@ -3,14 +3,14 @@
 
 use crate::buf::Buf;
 use smallvec::SmallVec;
-use std::{collections::VecDeque, convert::Infallible, io::IoSlice};
+use std::{collections::VecDeque, io::IoSlice};
 
 /// The maximum number of slices in one vectored write. A batch of thirty 4 KiB read replies has
 /// sixty.
 const PIECES_MAX: usize = 128;
 
 /// The slices of one vectored write.
-pub type WriteSlices<'a> = SmallVec<[IoSlice<'a>; PIECES_MAX]>;
+pub type WriteSlices<'a> = SmallVec<IoSlice<'a>, PIECES_MAX>;
 
 #[derive(Debug)]
 enum OutboxPart<M> {
@@ -24,7 +24,7 @@ enum OutboxPart<M> {
 
 /// The send queue of one connection, with markers between the bytes.
 #[derive(Debug)]
-pub struct Outbox<M = Infallible> {
+pub struct Outbox<M = !> {
     ring: VecDeque<u8>,
     parts: VecDeque<OutboxPart<M>>,
     bytes: usize,

@@ -5,7 +5,6 @@
 //! of real tools.
 
 use super::*;
-use std::convert::Infallible;
 
 const SIZE: usize = 64 << 20;
 
@@ -109,7 +108,7 @@ fn detect(device: &[u8]) -> Vec<&'static str> {
         let mut bytes = vec![0; len];
         let there = &device[at as usize..device.len().min(at as usize + len)];
         bytes[..there.len()].copy_from_slice(there);
-        Ok::<_, Infallible>(bytes)
+        Ok::<_, !>(bytes)
     };
     let Ok(ends) = HeadAndTail::read(device.len() as u64, read);
     find(&ends).into_iter().map(|found| found.name).collect()
@@ -197,7 +196,7 @@ fn every_signature_lies_within_the_head_or_tail() {
 fn a_fingerprint_depends_on_size_contents_and_device() {
     let mut device = vec![0; SIZE];
     let of = |device: &[u8]| {
-        let read = |at: u64, len| Ok::<_, Infallible>(device[at as usize..][..len].to_vec());
+        let read = |at: u64, len| Ok::<_, !>(device[at as usize..][..len].to_vec());
         let Ok(ends) = HeadAndTail::read(device.len() as u64, read);
         Fingerprint::of(&ends, DeviceInstance(7))
     };
@@ -209,7 +208,7 @@ fn a_fingerprint_depends_on_size_contents_and_device() {
         device[at] = 0;
     }
     assert_eq!(of(&device), blank);
-    let read = |at: u64, len| Ok::<_, Infallible>(device[at as usize..][..len].to_vec());
+    let read = |at: u64, len| Ok::<_, !>(device[at as usize..][..len].to_vec());
     let Ok(ends) = HeadAndTail::read(device.len() as u64, read);
     assert_ne!(
         Fingerprint::of(&ends, DeviceInstance(8)),

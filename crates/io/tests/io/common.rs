@@ -37,7 +37,7 @@ impl Bench {
     /// Returns `blocks` blocks that are filled with `first`, `first + 1`, and so on.
     pub(crate) fn pattern(&self, first: u32, blocks: usize) -> Buf {
         let mut buf = self.pool.alloc(blocks * BLOCK);
-        for (i, word) in buf.chunks_exact_mut(4).enumerate() {
+        for (i, word) in buf.as_chunks_mut::<4>().0.iter_mut().enumerate() {
             let value = first.wrapping_add((i * 4 / BLOCK) as u32);
             word.copy_from_slice(&value.to_le_bytes());
         }

@@ -81,7 +81,7 @@ pub async fn serve_shares(
         }
     };
     tokio::select! {
-        never = slices.run(api.clone(), annotation) => match never {},
+        never = slices.run(api.clone(), annotation) => never,
         () = clean_up => Ok(()),
         () = serve => Ok(()),
     }

@@ -10,14 +10,14 @@ use crate::{
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::{Api, api::ListParams};
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 /// The event appears well before a pod's first mount times out.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const PULL_FAILURES: [&str; 4] =
     ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"];
 
-pub(crate) async fn run(kube: &kube::Client) -> Infallible {
+pub(crate) async fn run(kube: &kube::Client) -> ! {
     let mut events = Events::new(kube);
     tokio::time::sleep(POLL_INTERVAL).await;
     repeat(POLL_INTERVAL, async || report(kube, &mut events).await).await

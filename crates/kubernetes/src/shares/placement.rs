@@ -23,7 +23,6 @@ use kube::{
 use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     net::IpAddr,
     time::Duration,
 };
@@ -67,14 +66,14 @@ fn choose(candidates: &[Candidate], current: Option<(&str, &str)>) -> Option<usi
 }
 
 impl SharePlacement {
-    pub(crate) async fn run(self, kube: &kube::Client) -> Infallible {
+    pub(crate) async fn run(self, kube: &kube::Client) -> ! {
         tokio::select! {
             never = self.keep_placed(kube) => never,
             never = super::missing_image::run(kube) => never,
         }
     }
 
-    async fn keep_placed(&self, kube: &kube::Client) -> Infallible {
+    async fn keep_placed(&self, kube: &kube::Client) -> ! {
         let shares = Shares::new(kube);
         let mut is_idle = false;
         loop {

@@ -147,7 +147,7 @@ impl<'a, K: Ord + Copy, V> Walk<'a, K, V> {
 mod tests {
     use super::*;
     use crate::catalogue::range::tests::{COMPARISONS, Counted};
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
     use std::collections::BTreeMap;
 

@@ -105,7 +105,7 @@ impl GroupInner {
     /// Whether the group lists this node at its current address, and the node knows a live leader.
     pub(crate) fn is_active_member(&self) -> bool {
         let metrics = self.metrics();
-        let lacks_quorum = metrics.millis_since_quorum_ack.is_none_or(|ms| ms > SILENT_MS);
+        let lacks_quorum = crate::raft::quorum_silent_ms(&metrics).is_none_or(|ms| ms > SILENT_MS);
         let has_leader = match metrics.current_leader {
             Some(leader) if leader.0 == self.me() => !lacks_quorum,
             // The leader must have made contact within twice the election timeout.

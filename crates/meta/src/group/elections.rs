@@ -1,6 +1,6 @@
 //! Elections among voters whose disks are slow.
 //!
-//! A voter stores its vote before it answers. openraft 0.9 waits for that answer only for its
+//! A voter stores its vote before it answers. openraft waits for that answer only for its
 //! minimum election timeout, and then starts a new term, so disks that need longer would never elect
 //! a leader. A node that sees such a late vote therefore suspends openraft's timer, and campaigns
 //! with a growing backoff. It sends each vote request twice: the first one gives the voters time to
@@ -12,6 +12,7 @@ use super::message::{GroupRequest, GroupResponse};
 use super::network::{CallError, NetworkContext};
 use crate::raft::{RaftId, Vote};
 use holdfast_types::NodeId;
+use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::watch;
@@ -114,8 +115,9 @@ impl GroupInner {
         let before = self.stored_vote().await?;
         let spread_ms = uuid::Uuid::new_v4().as_u128() % backoff.as_millis().max(1);
         let wait = backoff + Duration::from_millis(spread_ms as u64);
-        let (mut metrics, term) = (self.raft.metrics(), before.leader_id().term);
-        let elected = metrics.wait_for(|it| it.current_leader.is_some() && it.current_term >= term);
+        let term = before.leader_id().term;
+        let elected =
+            self.await_metrics(|it| it.current_leader.is_some() && it.current_term >= term);
         let has_leader = timeout(wait, elected).await.is_ok();
         if has_leader || self.stored_vote().await? != before || !self.may_campaign() {
             return None;
@@ -125,7 +127,7 @@ impl GroupInner {
         if self.stored_vote().await?.leader_id().term != term || !self.may_campaign() {
             return None;
         }
-        self.raft.trigger().elect().await.ok()?;
+        self.raft.trigger().elect(false).await.ok()?;
         self.stored_vote().await?;
         has_majority.then(|| began.elapsed())
     }
@@ -145,7 +147,7 @@ impl GroupInner {
     async fn prepare_voters(&self, term: u64, within: Duration) -> bool {
         let (me, voters) = (self.me(), self.voters());
         let (vote, last) =
-            (Vote::new(term, RaftId(me)), self.raft.data_metrics().borrow().last_log);
+            (Vote::new(term, RaftId(me)), self.raft.data_metrics().borrow_watched().last_log);
         let others = self.members().into_iter().filter(|(id, _)| *id != me && voters.contains(id));
         let request = || GroupRequest::Vote { vote: vote.into(), last: last.map(Into::into) };
         let mut asked = self.shared.ask_each(others, request, within);

@@ -61,8 +61,8 @@ impl GroupInner {
 
     /// Raft's first metrics do not include the stored state.
     pub(super) async fn await_stored_state(&self) {
-        let (stored, mut metrics) = (*self.applied.borrow(), self.raft.metrics());
-        let _ = metrics.wait_for(|it| it.last_applied.map_or(0, |at| at.index) >= stored).await;
+        let stored = *self.applied.borrow();
+        self.await_metrics(|it| it.last_applied.map_or(0, |at| at.index) >= stored).await;
     }
 
     /// Leaves the group if `leader` lacks an entry that led to `own`, and returns whether it did. Returns

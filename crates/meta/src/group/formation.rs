@@ -9,7 +9,7 @@ use crate::raft::RaftId;
 use crate::store::{StoreId, key};
 use holdfast_types::{ClusterId, NodeId};
 use openraft::BasicNode;
-use openraft::error::{InitializeError, RaftError};
+use openraft::errors::{InitializeError, RaftError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -415,7 +415,7 @@ impl GroupInner {
         let known = tokio::time::timeout(FOUNDERS_TIMEOUT, all_know).await.is_ok();
         if known && self.leader().is_none() {
             // This has no effect on a leader. If it fails, the next election timeout does the same.
-            let _ = self.raft.trigger().elect().await;
+            let _ = self.raft.trigger().elect(false).await;
         }
     }
 

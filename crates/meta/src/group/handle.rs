@@ -13,9 +13,9 @@ use crate::raft::repr::{EntryRepr, LogIdRepr, VoteRepr};
 use crate::raft::{Entry, LogId, Proposal, RaftId, Types};
 use crate::store::{as_snapshot, key};
 use holdfast_types::NodeId;
-use openraft::error::{CheckIsLeaderError, RaftError};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
-use openraft::{BasicNode, ChangeMembers};
+use openraft::errors::{ClientWriteError, ForwardReason, LinearizableReadError, RaftError};
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest};
+use openraft::{BasicNode, ChangeMembers, ReadPolicy};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
@@ -115,7 +115,7 @@ impl GroupInner {
                 }
                 match self.raft.append_entries(rpc).await {
                     Ok(response) => {
-                        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                        if !matches!(response, Err(AppendError::HigherVote(_))) {
                             self.shared.leader_contact.note();
                         }
                         GroupResponse::Appended(response.into())
@@ -124,7 +124,11 @@ impl GroupInner {
                 }
             }
             GroupRequest::Vote { vote, last } => {
-                let rpc = VoteRequest { vote: vote.into(), last_log_id: last.map(Into::into) };
+                let rpc = VoteRequest {
+                    vote: vote.into(),
+                    last_log_id: last.map(Into::into),
+                    leadership_transfer_from: self.handed_over_vote(),
+                };
                 if !self.may_vote_for(rpc.last_log_id) {
                     let cause = "both this voter and the candidate have lost metadata that this voter had acknowledged";
                     return stopped(cause);
@@ -213,10 +217,7 @@ impl GroupInner {
             Ok(Ok(done)) => {
                 GroupResponse::Proposed { index: done.log_id.index, applied: done.data }
             }
-            // This node led when it took the proposal, so the entry may survive in a future
-            // leader's log.
-            Ok(Err(error)) if error.forward_to_leader::<BasicNode>().is_some() => deposed(),
-            Ok(Err(error)) => GroupResponse::Unsure(error.to_string()),
+            Ok(Err(error)) => write_failure(error),
             Err(_) => GroupResponse::Unsure("no quorum of voters answered in time".to_owned()),
         }
     }
@@ -226,14 +227,12 @@ impl GroupInner {
         if !self.leads() {
             return GroupResponse::NotLeader(self.leader());
         }
-        match tokio::time::timeout(within, self.raft.get_read_log_id()).await {
-            Ok(Ok((point, _))) => {
-                GroupResponse::ReadPoint { index: point.map_or(0, |point| point.index) }
-            }
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) => {
+        match tokio::time::timeout(within, self.raft.get_read_log_id(ReadPolicy::ReadIndex)).await {
+            Ok(Ok((point, _))) => GroupResponse::ReadPoint { index: point.index() },
+            Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {
                 GroupResponse::Unsure("too few of the voters answer".to_owned())
             }
-            Ok(Err(error)) if error.forward_to_leader::<BasicNode>().is_some() => deposed(),
+            Ok(Err(error)) if error.forward_to_leader().is_some() => deposed(),
             Ok(Err(error)) => GroupResponse::Unsure(error.to_string()),
             Err(_) => GroupResponse::Unsure("no quorum of voters answered in time".to_owned()),
         }
@@ -256,8 +255,7 @@ impl GroupInner {
         match tokio::time::timeout(LEADER_TIMEOUT, self.raft.change_membership(change, true)).await
         {
             Ok(Ok(_)) => GroupResponse::Joined,
-            Ok(Err(error)) if error.forward_to_leader::<BasicNode>().is_some() => deposed(),
-            Ok(Err(error)) => GroupResponse::Unsure(error.to_string()),
+            Ok(Err(error)) => write_failure(error),
             Err(_) => GroupResponse::Unsure("no quorum of voters answered in time".to_owned()),
         }
     }
@@ -371,6 +369,21 @@ pub(super) fn append_request(
         Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None })
     } else {
         Err(RefusalReason::Malformed("the log entries are not consecutive".to_owned()))
+    }
+}
+
+/// The response to a write that Raft has not committed.
+fn write_failure(error: RaftError<Types, ClientWriteError<Types>>) -> GroupResponse {
+    match error.api_error() {
+        // No quorum has answered this leader lately, so it has not appended the entry.
+        Some(ClientWriteError::ForwardToLeader(it)) if it.reason == ForwardReason::LeaseExpired => {
+            GroupResponse::NotLeader(None)
+        }
+        // The entry may survive in a future leader's log.
+        Some(ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_)) => {
+            deposed()
+        }
+        _ => GroupResponse::Unsure(error.to_string()),
     }
 }
 

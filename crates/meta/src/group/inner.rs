@@ -4,18 +4,20 @@ use super::bootstrap::{Acceptor, InitialMembership};
 use super::elections::Abstention;
 use super::level::{self, LevelState};
 use super::message::{Discovery, GroupResponse, NodeAddress};
-use super::network::{Network, NetworkContext};
+use super::network::NetworkContext;
 use super::peer_history;
+use super::raft_peer::Network;
 use super::receive::RaftSnapshotReceiver;
 use super::startup::{StartupState, stopped};
 use super::timing;
 use super::{MetaConfig, MetaError, MetaStatus, Presence, Transport, Tuning};
 use crate::raft::{
-    LogId, Metrics, Raft, RaftId, ReplicatedState, snapshot::RAFT_SNAPSHOT_BYTES_MAX,
+    self, LogId, Metrics, Raft, RaftId, ReplicatedState, snapshot::RAFT_SNAPSHOT_BYTES_MAX,
 };
 use crate::store::{LogStore, MetaStore, key};
 use crate::{Catalogue, CatalogueExport};
 use holdfast_types::NodeId;
+use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -130,11 +132,11 @@ impl GroupInner {
         // Peers that have restarted remember nothing, which does not show that a copy is current.
         let is_current = lost.is_none() && said.last.is_some() && silent_at_start.is_empty();
         shared.check_copy(is_current || shared.config.is_compute)?;
-        stored.step_down(node).await?;
         let StartupState { log, machine, bootstrap, contacts, .. } = stored;
-        let (id, network) = (RaftId(node), Network(shared.clone()));
+        let network =
+            Network { shared: shared.clone(), snapshot_chunk_bytes: tuning.snapshot_chunk_bytes };
         let (catalogue, applied) = (machine.catalogue(), machine.applied());
-        let raft = Raft::new(id, Arc::new(raft_config), network, log.clone(), machine);
+        let raft = Raft::new(RaftId(node), Arc::new(raft_config), network, log.clone(), machine);
         let raft = raft.await.map_err(stopped)?;
         let inner = Self {
             shared,
@@ -174,7 +176,12 @@ impl GroupInner {
     /// Returns a copy of Raft's metrics. A borrow holds a read lock, and a second borrow while Raft
     /// waits to publish would deadlock both the caller and Raft.
     pub(crate) fn metrics(&self) -> Metrics {
-        self.raft.metrics().borrow().clone()
+        self.raft.metrics().borrow_watched().clone()
+    }
+
+    /// Waits until Raft's metrics satisfy `condition`. Returns `false` if Raft stops first.
+    pub(crate) async fn await_metrics(&self, condition: impl Fn(&Metrics) -> bool + Send) -> bool {
+        self.raft.metrics().wait_until(condition).await.is_ok()
     }
 
     /// The id and address of the known leader.
@@ -294,7 +301,8 @@ impl GroupInner {
             addresses: nodes.map(|(id, node)| (id.0, node.addr.clone())).collect(),
             last_applied: metrics.last_applied.map_or(0, |last| last.index),
             last_log: metrics.last_log_index.unwrap_or(0),
-            quorum_silent_ms: metrics.millis_since_quorum_ack.or_else(|| leads.then(unanswered_ms)),
+            quorum_silent_ms: raft::quorum_silent_ms(&metrics)
+                .or_else(|| leads.then(unanswered_ms)),
             failed,
         }
     }
@@ -321,6 +329,7 @@ impl GroupInner {
         let mut cluster = self.shared.cluster.subscribe();
         let mut removed = self.shared.removed.subscribe();
         let mut failed = *removed.borrow();
+        let refresh = Duration::from_millis(self.shared.config.heartbeat_ms);
         loop {
             let status = self.read_status();
             // A removal, or a switch to a recovered group, has already been logged.
@@ -340,7 +349,8 @@ impl GroupInner {
                 Ok(()) = metrics.changed() => {}
                 Ok(()) = cluster.changed() => {}
                 Ok(()) = removed.changed() => {}
-                else => return,
+                // The store's faults and an observer's lost contact change no metric of Raft.
+                () = tokio::time::sleep(refresh) => {}
             }
         }
     }
@@ -384,10 +394,13 @@ fn raft_config(config: &MetaConfig, tuning: Tuning) -> Result<openraft::Config, 
         install_snapshot_timeout: timing::snapshot_chunk_timeout(RAFT_SNAPSHOT_BYTES_MAX as u64)
             .as_millis() as u64,
         max_payload_entries: APPEND_ENTRIES,
-        snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
         replication_lag_threshold: tuning.snapshot_logs.saturating_mul(2),
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(tuning.snapshot_logs),
         max_in_snapshot_log_to_keep: tuning.keep_logs,
+        // A member that was restored from an image has lost entries, and must receive them again.
+        allow_log_reversion: Some(true),
+        // A former leader may have been restored too, so it campaigns only like any other voter.
+        enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
     raft.validate().map_err(|error| MetaError::Config(error.to_string()))
@@ -395,5 +408,3 @@ fn raft_config(config: &MetaConfig, tuning: Tuning) -> Result<openraft::Config, 
 
 /// The maximum entries per append. The log reader limits their total size.
 pub(super) const APPEND_ENTRIES: u64 = 256;
-/// Bytes of a snapshot in one message.
-const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;

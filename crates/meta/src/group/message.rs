@@ -6,9 +6,9 @@ use super::level::{LevelBlocked, Support};
 use super::{Incarnation, Presence};
 use crate::FeatureLevel;
 use crate::raft::repr::{EntryRepr, LogIdRepr, StoredMembershipRepr, VoteRepr};
-use crate::raft::{ApplyResult, Proposal, RaftId};
+use crate::raft::{ApplyResult, Proposal, Types};
 use holdfast_types::{ClusterId, NodeId, codec};
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendError, AppendResult};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -207,13 +207,12 @@ pub(crate) enum AppendResultRepr {
     HigherVote(VoteRepr),
 }
 
-impl From<AppendEntriesResponse<RaftId>> for AppendResultRepr {
-    fn from(response: AppendEntriesResponse<RaftId>) -> Self {
-        match response {
-            AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(upto) => Self::Partial(upto.map(Into::into)),
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+impl From<AppendResult<Types>> for AppendResultRepr {
+    fn from(result: AppendResult<Types>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }

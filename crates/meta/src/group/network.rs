@@ -1,31 +1,16 @@
-//! Raft's messages over the [`Transport`].
+//! Requests to other nodes over the [`Transport`].
 
 use super::address_overrides::AddressOverrides;
 use super::elections::LateVotes;
-use super::message::{
-    self, AppendResultRepr, Discovery, Envelope, GroupRequest, GroupResponse, RefusalReason,
-};
-use super::peer_history::{PeerHistory, ReportedRaftState};
+use super::message::{self, Discovery, Envelope, GroupRequest, GroupResponse, RefusalReason};
+use super::peer_history::PeerHistory;
 use super::silence::{LeaderContact, RecentResponders};
-use super::{Incarnation, MetaConfig, Transport, timing};
-use crate::raft::{LogId, RaftId, Types, Vote};
+use super::{Incarnation, MetaConfig, Transport};
 use holdfast_types::{ClusterId, NodeId};
-use openraft::error::{
-    InstallSnapshotError, RPCError, RaftError, RemoteError, SnapshotMismatch, Unreachable,
-};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
-};
-use openraft::{BasicNode, SnapshotSegmentId};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinSet};
 
-/// The backoff for an unreachable follower. It is below the election timeout, so that a returning
-/// follower gets a heartbeat in time.
-const UNREACHABLE_MS: u64 = 200;
 /// Why an isolated node neither sends nor accepts Raft's messages.
 pub(super) const ISOLATED: &str = "a majority of the voters cannot reach the node";
 
@@ -198,143 +183,5 @@ impl NetworkContext {
     pub(crate) fn switch_group(&self, incarnation: Incarnation) {
         self.incarnation.send_replace(incarnation);
         self.later.send_replace(None);
-    }
-}
-
-/// Makes a [`RaftPeer`] for each other member.
-pub(crate) struct Network(pub(crate) Arc<NetworkContext>);
-
-impl RaftNetworkFactory<Types> for Network {
-    type Network = RaftPeer;
-
-    async fn new_client(&mut self, target: RaftId, node: &BasicNode) -> RaftPeer {
-        RaftPeer { shared: self.0.clone(), target, address: node.addr.clone() }
-    }
-}
-
-/// The Raft client for one other member.
-pub(crate) struct RaftPeer {
-    shared: Arc<NetworkContext>,
-    target: RaftId,
-    /// The member's listed address.
-    address: String,
-}
-
-type RpcError<E> = RPCError<RaftId, BasicNode, E>;
-
-impl RaftPeer {
-    async fn ask<E: std::error::Error>(
-        &self,
-        request: GroupRequest,
-        within: Duration,
-    ) -> Result<GroupResponse, RpcError<E>> {
-        if self.shared.is_isolated() {
-            let error = CallError(ISOLATED.to_owned(), None);
-            return Err(RPCError::Unreachable(Unreachable::new(&error)));
-        }
-        let answer = match request {
-            GroupRequest::Vote { .. } => {
-                let voter = (self.target.0, self.address.clone());
-                self.shared.clone().ask_for_vote(voter, request, within).await
-            }
-            _ => self.shared.ask(Some(self.target.0), &self.address, request, within).await,
-        };
-        let answer = answer.map_err(|error| Unreachable::new(&error))?;
-        self.shared.responders.note(self.target.0);
-        Ok(answer)
-    }
-
-    /// Remembers what this member has reported of its log and its vote.
-    fn note(&self, last: Option<LogId>, vote: Option<Vote>) {
-        self.shared.peer_history.note(self.target.0, ReportedRaftState { last, vote });
-    }
-
-    fn unexpected<E: std::error::Error>(&self, answer: &GroupResponse) -> RpcError<E> {
-        let error = CallError(format!("{}: unexpected reply: {answer:?}", self.address), None);
-        RPCError::Unreachable(Unreachable::new(&error))
-    }
-}
-
-impl RaftNetwork<Types> for RaftPeer {
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<Types>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<RaftId>, RpcError<RaftError<RaftId>>> {
-        let all = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-        let request = GroupRequest::Append {
-            vote: rpc.vote.into(),
-            prev: rpc.prev_log_id.map(Into::into),
-            entries: rpc.entries.into_iter().map(Into::into).collect(),
-            commit: rpc.leader_commit.map(Into::into),
-        };
-        match self.ask(request, option.hard_ttl()).await? {
-            GroupResponse::Appended(form) => Ok(match form {
-                AppendResultRepr::Success => {
-                    self.note(all, None);
-                    AppendEntriesResponse::Success
-                }
-                AppendResultRepr::Partial(upto) => {
-                    let last = upto.map(Into::into);
-                    self.note(last, None);
-                    AppendEntriesResponse::PartialSuccess(last)
-                }
-                AppendResultRepr::Conflict => AppendEntriesResponse::Conflict,
-                AppendResultRepr::HigherVote(vote) => {
-                    AppendEntriesResponse::HigherVote(vote.into())
-                }
-            }),
-            other => Err(self.unexpected(&other)),
-        }
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        rpc: InstallSnapshotRequest<Types>,
-        _: RPCOption,
-    ) -> Result<InstallSnapshotResponse<RaftId>, RpcError<RaftError<RaftId, InstallSnapshotError>>>
-    {
-        let segment = SnapshotSegmentId { id: rpc.meta.snapshot_id.clone(), offset: rpc.offset };
-        let install_bytes = if rpc.done { rpc.offset + rpc.data.len() as u64 } else { 0 };
-        let request = GroupRequest::Snapshot {
-            vote: rpc.vote.into(),
-            last: rpc.meta.last_log_id.map(Into::into),
-            membership: (&rpc.meta.last_membership).into(),
-            id: rpc.meta.snapshot_id,
-            offset: rpc.offset,
-            data: rpc.data,
-            done: rpc.done,
-        };
-        match self.ask(request, timing::snapshot_chunk_timeout(install_bytes)).await? {
-            GroupResponse::Received { vote } => Ok(InstallSnapshotResponse { vote: vote.into() }),
-            GroupResponse::Misplaced => {
-                let expect = SnapshotSegmentId { id: segment.id.clone(), offset: 0 };
-                let mismatch = SnapshotMismatch { expect, got: segment };
-                let error = RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch));
-                Err(RPCError::RemoteError(RemoteError::new(self.target, error)))
-            }
-            other => Err(self.unexpected(&other)),
-        }
-    }
-
-    async fn vote(
-        &mut self,
-        rpc: VoteRequest<RaftId>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<RaftId>, RpcError<RaftError<RaftId>>> {
-        let last = rpc.last_log_id.map(Into::into);
-        let request = GroupRequest::Vote { vote: rpc.vote.into(), last };
-        match self.ask(request, option.hard_ttl()).await? {
-            GroupResponse::Voted { vote, granted, last } => {
-                let (vote, last_log_id) = (vote.into(), last.map(Into::into));
-                self.note(last_log_id, Some(vote));
-                Ok(VoteResponse { vote, vote_granted: granted, last_log_id })
-            }
-            other => Err(self.unexpected(&other)),
-        }
-    }
-
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(Duration::from_millis(UNREACHABLE_MS)))
     }
 }

@@ -11,7 +11,7 @@ use super::{MetaError, RETRY, handle};
 use crate::raft::{LogId, Vote};
 use crate::{Catalogue, FeatureLevel};
 use holdfast_types::{Backoff, NodeId};
-use openraft::RaftLogReader as _;
+use openraft::{RaftLogReader as _, async_runtime::WatchReceiver as _};
 use std::collections::BTreeSet;
 use std::{error::Error, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
@@ -128,7 +128,7 @@ impl GroupInner {
                 let is_current = (append.entries.len() as u64) < APPEND_ENTRIES;
                 let commit = append.entries.last().map(|entry| entry.log_id).or(last);
                 append.leader_commit = commit;
-                if !self.raft.append_entries(append).await?.is_success() {
+                if self.raft.append_entries(append).await?.is_err() {
                     return Err(format!("{address} is no longer the leader").into());
                 }
                 self.await_applied(commit).await?;
@@ -183,7 +183,7 @@ impl GroupInner {
     /// Raft's metrics, which trail the state machine.
     async fn await_applied(&self, at: Option<LogId>) -> Result<(), PollError> {
         let mut metrics = self.raft.metrics();
-        let applied = metrics.wait_for(|now| now.last_applied >= at);
+        let applied = metrics.wait_until(|now| now.last_applied >= at);
         Ok(tokio::time::timeout(RESPONSE_MAX, applied).await?.map(drop)?)
     }
 
@@ -221,8 +221,7 @@ impl GroupInner {
             self.wait_applied(next, Instant::now() + POLL_MAX).await;
         }
         // While Raft waits for a hung disk, its metrics keep showing a leader with a quorum.
-        let (respond, response) = tokio::sync::oneshot::channel();
-        self.raft.external_request(move |_| _ = respond.send(()));
+        let response = self.raft.with_raft_state(|_| ());
         if tokio::time::timeout(RAFT_STALL_MAX, response).await.is_err() {
             return GroupResponse::Unsure("the metadata store does not respond".to_owned());
         }

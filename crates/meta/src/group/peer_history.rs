@@ -10,12 +10,14 @@ use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse};
 use super::network::NetworkContext;
 use crate::raft::repr::{LogIdRepr, VoteRepr};
-use crate::raft::{LogId, StorageError, Vote};
+use crate::raft::{LogId, Vote};
 use crate::store::LogStore;
 use holdfast_types::NodeId;
-use openraft::storage::RaftLogStorage as _;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,7 +94,7 @@ pub(super) async fn take_over(
     reported: ReportedRaftState,
     log: &mut LogStore,
     node: NodeId,
-) -> Result<Option<LogId>, StorageError> {
+) -> io::Result<Option<LogId>> {
     if let Some(vote) = reported.vote
         && log.read_vote().await?.is_none_or(|held| held < vote)
     {
@@ -146,7 +148,7 @@ impl GroupInner {
         self.abstain(Abstention::LostEntries, true);
         let (mut data, mut forked) =
             (self.raft.data_metrics(), self.is_lost_entry_forked.subscribe());
-        let settled = data.wait_for(|data| {
+        let settled = data.wait_until(|data| {
             data.last_log >= Some(lost_id) || is_displaced(lost_id, data.last_applied)
         });
         let may_campaign = tokio::select! {
@@ -169,8 +171,7 @@ impl GroupInner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::RaftId;
-    use openraft::LeaderId;
+    use crate::raft::{LeaderId, RaftId};
 
     #[test]
     fn only_an_applied_entry_of_an_earlier_term_displaces_a_lost_one() {

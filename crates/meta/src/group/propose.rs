@@ -123,12 +123,11 @@ impl<'a> LeaderCall<'a> {
 impl GroupInner {
     /// Waits until a node other than `id` is elected. The leader that is known now may be outdated.
     async fn led_by_another(&self, id: NodeId) {
-        let mut metrics = self.raft.metrics();
-        let known = metrics.borrow().current_leader;
-        let other = metrics.wait_for(|now| {
+        let known = self.metrics().current_leader;
+        let other = self.await_metrics(|now| {
             now.current_leader != known && now.current_leader.is_some_and(|leader| leader.0 != id)
         });
-        if other.await.is_err() {
+        if !other.await {
             // Raft has stopped. The caller's timeout ends this wait.
             std::future::pending::<()>().await;
         }

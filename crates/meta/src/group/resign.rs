@@ -3,7 +3,9 @@
 use super::elections::Abstention;
 use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse};
+use crate::raft::Vote;
 use holdfast_types::NodeId;
+use openraft::ReadPolicy;
 use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::timeout;
 
@@ -29,13 +31,12 @@ impl GroupInner {
 
     async fn await_whole_log(&self, next: NodeId) {
         // Raft takes the proposals that are already queued before it answers this.
-        let _ = self.raft.get_read_log_id().await;
-        let mut metrics = self.raft.metrics();
-        let has_all = metrics.wait_for(|now| {
+        let _ = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
+        let has_all = self.await_metrics(|now| {
             let own = now.replication.iter().flatten().find(|(id, _)| id.0 == next);
             own.is_none_or(|(_, matched)| matched.map(|at| at.index) >= now.last_log_index)
         });
-        let _ = has_all.await;
+        has_all.await;
     }
 
     async fn hand_over(&self, next: NodeId, address: &str) {
@@ -43,15 +44,21 @@ impl GroupInner {
         if !matches!(asked, Ok(GroupResponse::Succeeds)) {
             return tracing::debug!(?asked, "the successor did not accept the leadership transfer");
         }
-        let mut metrics = self.raft.metrics();
-        let other = metrics.wait_for(|now| now.current_leader.is_some_and(|id| id.0 != self.me()));
+        let other =
+            self.await_metrics(|now| now.current_leader.is_some_and(|id| id.0 != self.me()));
         // Further voters refuse their votes until the leader's lease has ended, and then hold an election.
         let election_ms =
             if self.voters().len() > 3 { 2 * self.shared.config.election_ms.1 } else { 0 };
         let within = RESIGN_MAX + Duration::from_millis(election_ms);
-        if matches!(timeout(within, other).await, Ok(Ok(_))) {
+        if matches!(timeout(within, other).await, Ok(true)) {
             tracing::info!(node = %next, "transferred leadership of the metadata group");
         }
+    }
+
+    /// The vote of this node while it hands over. Raft refuses a candidate during the leader's lease,
+    /// unless the request names that vote. The message has no such field, so the leader adds it.
+    pub(super) fn handed_over_vote(&self) -> Option<Vote> {
+        self.is_handing_over.load(Ordering::SeqCst).then(|| self.metrics().vote)
     }
 
     /// The other voter with the highest matched log index.
@@ -70,7 +77,7 @@ impl GroupInner {
         if self.leader().is_none_or(|(leader, _)| leader != from) {
             return GroupResponse::NotLeader(None);
         }
-        match self.raft.trigger().elect().await {
+        match self.raft.trigger().elect(false).await {
             Ok(()) => GroupResponse::Succeeds,
             Err(error) => GroupResponse::Unsure(error.to_string()),
         }

@@ -7,12 +7,11 @@ use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse};
 use super::network::{CallError, NetworkContext};
 use super::receive::{ChunkOutcome, RaftSnapshotReceiver};
-use crate::raft::{LogId, StorageError, Types, Vote, snapshot::RAFT_SNAPSHOT_BYTES_MAX};
+use crate::raft::{LogId, Snapshot, SnapshotData, Vote, snapshot::RAFT_SNAPSHOT_BYTES_MAX};
 use crate::store::{LogStore, StateMachine, as_snapshot};
 use holdfast_types::{Backoff, NodeId};
-use openraft::Snapshot;
-use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
-use std::{collections::BTreeMap, time::Duration};
+use openraft::storage::{RaftLogReader as _, RaftLogStorage as _, RaftStateMachine as _};
+use std::{collections::BTreeMap, io, time::Duration};
 use tokio::time::Instant;
 
 /// Bytes of a snapshot in one answer.
@@ -30,7 +29,7 @@ const HEAL_MAX: Duration = Duration::from_secs(30);
 pub(super) async fn lacks_up_to(
     log: &mut LogStore,
     machine: &mut StateMachine,
-) -> Result<Option<u64>, StorageError> {
+) -> io::Result<Option<u64>> {
     let purged = log.get_log_state().await?.last_purged_log_id;
     let applied = machine.applied_state().await?.0;
     Ok(purged.filter(|_| purged > applied).map(|purged| purged.index))
@@ -38,10 +37,7 @@ pub(super) async fn lacks_up_to(
 
 /// Stores a vote for the leader of the fetched snapshot's last entry, as if that leader had sent
 /// it. The vote then never trails the log, and this node gives up any earlier leadership.
-pub(super) async fn follow_leader_of(
-    at: Option<LogId>,
-    log: &mut LogStore,
-) -> Result<(), StorageError> {
+pub(super) async fn follow_leader_of(at: Option<LogId>, log: &mut LogStore) -> io::Result<()> {
     let Some(LogId { leader_id, .. }) = at else { return Ok(()) };
     let vote = Vote::new_committed(leader_id.term, leader_id.node_id);
     match log.read_vote().await? {
@@ -65,14 +61,14 @@ impl GroupInner {
                 Err(error) => stopped(error),
             };
         };
-        let bytes = held.snapshot.into_inner();
+        let SnapshotData { id: held_id, bytes } = held.snapshot;
         let offset = usize::try_from(offset).unwrap_or(usize::MAX);
-        if offset >= bytes.len() || (offset > 0 && held.meta.snapshot_id != id) {
+        if offset >= bytes.len() || (offset > 0 && held_id != id) {
             return GroupResponse::Misplaced;
         }
         let end = bytes.len().min(offset + PART_BYTES);
         let (data, done) = (bytes[offset..end].to_vec(), end == bytes.len());
-        GroupResponse::Part { id: held.meta.snapshot_id, data, done }
+        GroupResponse::Part { id: held_id, data, done }
     }
 }
 
@@ -98,7 +94,7 @@ impl NetworkContext {
             for (to, at) in &whom {
                 match self.fetch_from(*to, at, index).await {
                     Ok(Snapshot { meta, snapshot }) => {
-                        return Ok((meta.snapshot_id, snapshot.into_inner(), meta.last_log_id));
+                        return Ok((snapshot.id, snapshot.bytes, meta.last_log_id));
                     }
                     Err(cause) => causes.push(cause.to_string()),
                 }
@@ -115,7 +111,7 @@ impl NetworkContext {
         to: Option<NodeId>,
         at: &str,
         index: u64,
-    ) -> Result<Snapshot<Types>, CallError> {
+    ) -> Result<Snapshot, CallError> {
         let failed = |cause: &str| CallError(format!("{at}: {cause}"), None);
         let (mut receiving, mut id, mut offset) =
             (RaftSnapshotReceiver::default(), String::new(), 0);

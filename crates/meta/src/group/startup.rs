@@ -4,7 +4,7 @@ use super::inner::Bootstrap;
 use super::network::NetworkContext;
 use super::{Incarnation, MetaError, snapshot_fetch};
 use crate::CatalogueExport;
-use crate::raft::{LogId, RaftId, Vote};
+use crate::raft::LogId;
 use crate::store::{LogStore, MetaStore, StateMachine, key};
 use holdfast_io::crashsafe;
 use holdfast_types::NodeId;
@@ -75,15 +75,6 @@ impl StartupState {
     pub(super) async fn last_log_id(&mut self) -> Result<Option<LogId>, MetaError> {
         let logged = self.log.get_log_state().await.map_err(stopped)?.last_log_id;
         Ok(logged.max(self.machine.applied_state().await.map_err(stopped)?.0))
-    }
-
-    /// Makes a former leader stand for election again. Raft would let it resume its term, in which a
-    /// machine that was restored from an image would reuse the ids of entries that it has lost.
-    pub(super) async fn step_down(&mut self, node: NodeId) -> Result<(), MetaError> {
-        let vote = self.log.read_vote().await.map_err(stopped)?;
-        let own = vote.filter(|it| it.committed && it.leader_id.node_id == RaftId(node));
-        let Some(vote) = own.filter(|_| self.members.len() > 1) else { return Ok(()) };
-        self.log.save_vote(&Vote { committed: false, ..vote }).await.map_err(stopped)
     }
 
     /// Fills a gap between the snapshot and the log with another member's snapshot.

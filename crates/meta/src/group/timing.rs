@@ -19,7 +19,7 @@ pub(super) fn snapshot_chunk_timeout(install_bytes: u64) -> Duration {
 /// silence within the range `election_ms`.
 ///
 /// openraft first waits for the maximum, as the leader's lease, and then for a random time between
-/// the two (`RaftCore::handle_tick_election`, openraft 0.9).
+/// the two (`Engine::election_deadline`, openraft 0.10).
 pub(super) fn timeouts_ms(election_ms: (u64, u64), heartbeat_ms: u64) -> (u64, u64) {
     let (least, most) = election_ms;
     // Both must exceed the heartbeat interval, and the maximum must exceed the minimum.

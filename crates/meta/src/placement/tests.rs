@@ -8,7 +8,7 @@ use crate::{
     repair_controller::{DiskUtilization, RepairPolicy, plan, shortfall_bytes, trash::Estimate},
 };
 use holdfast_types::{DriveId, HistoryId, VolumeId};
-use rand::{Rng as _, SeedableRng as _, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, seq::IndexedRandom as _};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 
@@ -91,7 +91,7 @@ impl World {
         for index in 0..14 {
             let (count, size_bytes, reserve) =
                 (rng.random_range(1..=3), rng.random_range(5..=40) * GIB, rng.random_bool(0.3));
-            let disks = Vec::from_iter(world.disks.choose_multiple(rng, count).cloned());
+            let disks = Vec::from_iter(world.disks.sample(rng, count).cloned());
             let held_bytes =
                 if reserve { size_bytes } else { size_bytes / 8 * rng.random_range(4..=8) };
             if disks.iter().all(|it| world.space(it).free_bytes > held_bytes + GIB) {

@@ -2,9 +2,9 @@
 //! openraft changes neither files nor messages. Variants and fields are appended, never reordered
 //! or removed.
 
-use super::{Entry, LogId, Membership, Proposal, RaftId, StoredMembership, Vote};
+use super::{Entry, LeaderId, LogId, Membership, Proposal, RaftId, StoredMembership, Vote};
 use holdfast_types::NodeId;
-use openraft::{BasicNode, EntryPayload, LeaderId};
+use openraft::{BasicNode, EntryPayload};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,9 +71,8 @@ impl From<&Membership> for MembershipRepr {
 impl From<MembershipRepr> for Membership {
     fn from(form: MembershipRepr) -> Self {
         let voters = |config: BTreeSet<NodeId>| config.into_iter().map(RaftId).collect();
-        let nodes: BTreeMap<_, _> =
-            form.nodes.into_iter().map(|(id, addr)| (RaftId(id), BasicNode { addr })).collect();
-        Self::new(form.configs.into_iter().map(voters).collect(), nodes)
+        let nodes = form.nodes.into_iter().map(|(id, addr)| (RaftId(id), BasicNode { addr }));
+        super::membership(form.configs.into_iter().map(voters).collect(), nodes)
     }
 }
 

@@ -78,10 +78,9 @@ impl ReplicatedState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{RaftId, snapshot};
+    use crate::raft::{LeaderId, RaftId, snapshot};
     use crate::{Command, CommandOutcome, Rejected};
     use holdfast_types::ClusterId;
-    use openraft::LeaderId;
 
     fn entry(index: u64, request: u128, since: u64, cluster: u128) -> Entry {
         let command = Command::InitCluster { cluster: ClusterId::from_u128(cluster) };

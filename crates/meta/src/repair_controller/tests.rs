@@ -32,7 +32,7 @@ use crate::{
     placement::PlacementRequest,
 };
 use holdfast_types::{Epoch, VolumeId};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 /// The duration of one tick, in which every actor takes one step.

@@ -51,8 +51,8 @@ pub(super) fn open(path: &Path, gate: &FreeSpaceGate) -> Result<Database, Databa
     if file.metadata().is_ok_and(|file| file.len() == 0) {
         return Err(DatabaseError::Empty);
     }
-    let db = StoreFile::new(file, gate.clone())
-        .and_then(|file| Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file));
+    let file = StoreFile::new(file, gate.clone());
+    let db = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file);
     db.map_err(|error| match error {
         redb::DatabaseError::DatabaseAlreadyOpen => DatabaseError::Locked,
         error => DatabaseError::Open(error),

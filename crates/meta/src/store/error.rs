@@ -24,6 +24,12 @@ impl From<StoreError> for MetaError {
     }
 }
 
+impl From<StoreError> for io::Error {
+    fn from(error: StoreError) -> Self {
+        Self::other(error)
+    }
+}
+
 /// Why the database file cannot be opened, used or replaced.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DatabaseError {
@@ -41,6 +47,8 @@ pub(super) enum DatabaseError {
     EarlierFailure(String),
     #[error(transparent)]
     Io(#[from] io::Error),
+    #[error(transparent)]
+    Backend(#[from] redb::BackendError),
     #[error(transparent)]
     Open(redb::DatabaseError),
     #[error(transparent)]

@@ -2,7 +2,7 @@
 //! refuses all operations after a failed write, and an operator can free space without a restart.
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use redb::{BackendError, DatabaseError, StorageBackend, backends::FileBackend};
+use redb::{BackendError, StorageBackend, backends::FileBackend};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Bound;
@@ -93,7 +93,10 @@ impl FreeSpaceGate {
     }
 
     /// Retries `write` as long as it fails for lack of space and waiting is allowed. This blocks.
-    fn write(&self, mut write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+    fn write(
+        &self,
+        mut write: impl FnMut() -> Result<(), BackendError>,
+    ) -> Result<(), BackendError> {
         let mut logged_at: Option<Instant> = None;
         loop {
             let done = write();
@@ -102,7 +105,7 @@ impl FreeSpaceGate {
             };
             let mut waiting = self.waiting();
             let error = match done {
-                Err(error) if is_full(&error) && waiting.allowed => error,
+                Err(BackendError::Io(error)) if is_full(&error) && waiting.allowed => error,
                 done => {
                     if waiting.since.take().is_some() && done.is_ok() {
                         tracing::info!("the metadata store has free space again and has resumed");
@@ -132,26 +135,26 @@ pub(super) struct StoreFile {
 }
 
 impl StoreFile {
-    pub(super) fn new(file: File, gate: FreeSpaceGate) -> Result<Self, DatabaseError> {
-        Ok(Self { file: FileBackend::new(file)?, space_gate: gate })
+    pub(super) fn new(file: File, gate: FreeSpaceGate) -> Self {
+        Self { file: FileBackend::new(file), space_gate: gate }
     }
 }
 
 impl StorageBackend for StoreFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.space_gate.write(|| self.file.set_len(len))
     }
 
     /// A flush is never retried, because the state of the data is unknown after a failed one.
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.space_gate.fault()?;
         #[cfg(test)]
         {
@@ -161,13 +164,13 @@ impl StorageBackend for StoreFile {
         self.file.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.space_gate.fault()?;
         // A retry rewrites any part that was already written.
         self.space_gate.write(|| self.file.write(offset, data))
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 
@@ -204,14 +207,21 @@ impl StorageBackend for StoreFile {
 mod tests {
     use super::*;
 
-    fn full() -> io::Result<()> {
-        Err(io::Error::from(ErrorKind::StorageFull))
+    fn full() -> Result<(), BackendError> {
+        Err(io::Error::from(ErrorKind::StorageFull).into())
+    }
+
+    fn kind(written: Result<(), BackendError>) -> ErrorKind {
+        match written {
+            Err(BackendError::Io(error)) => error.kind(),
+            other => panic!("{other:?} is no I/O error"),
+        }
     }
 
     #[test]
     fn a_write_is_retried_only_for_lack_of_space() {
         let (gate, mut tries) = (FreeSpaceGate::default(), 0);
-        assert_eq!(gate.write(full).unwrap_err().kind(), ErrorKind::StorageFull);
+        assert_eq!(kind(gate.write(full)), ErrorKind::StorageFull);
         gate.allow_waiting(true);
         let written = gate.write(|| {
             tries += 1;
@@ -219,8 +229,8 @@ mod tests {
         });
         assert!(written.is_ok());
         assert_eq!((tries, gate.blocked_for()), (3, None));
-        let read_only = || Err(io::Error::from(ErrorKind::ReadOnlyFilesystem));
-        assert_eq!(gate.write(read_only).unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
+        let read_only = || Err(io::Error::from(ErrorKind::ReadOnlyFilesystem).into());
+        assert_eq!(kind(gate.write(read_only)), ErrorKind::ReadOnlyFilesystem);
     }
 
     #[test]
@@ -235,7 +245,7 @@ mod tests {
             std::thread::yield_now();
         }
         gate.allow_waiting(false);
-        assert_eq!(waits.join().unwrap().unwrap_err().kind(), ErrorKind::StorageFull);
+        assert_eq!(kind(waits.join().unwrap()), ErrorKind::StorageFull);
         assert_eq!(gate.blocked_for(), None);
     }
 }

@@ -3,12 +3,12 @@
 use super::raft_snapshots::RaftSnapshotCoverage;
 use super::{LOG, MetaStore, StoreError, get_bytes, insert_all, key, value};
 use crate::raft::repr::{EntryRepr, LogIdRepr, VoteRepr};
-use crate::raft::{Entry, LogId, StorageError, Types, Vote};
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader, StorageIOError};
+use crate::raft::{Entry, LogId, Types, Vote};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, OptionalSend, RaftLogReader};
 use redb::{Durability, ReadableTable as _, WriteTransaction};
 use std::time::{Duration, Instant};
-use std::{fmt::Debug, ops::RangeBounds};
+use std::{fmt::Debug, io, ops::RangeBounds};
 use tokio::sync::watch;
 
 /// The size at which a batch of entries for a follower ends. A batch has at least one entry. This
@@ -38,7 +38,7 @@ impl LogStore {
     /// A log without a state machine, which purges without waiting for a snapshot.
     #[cfg(test)]
     pub(crate) fn alone(store: MetaStore) -> Self {
-        let leader_id = openraft::LeaderId { term: u64::MAX, ..Default::default() };
+        let leader_id = crate::raft::LeaderId { term: u64::MAX, node_id: Default::default() };
         let (_, coverage) = watch::channel(Ok(Some(LogId { leader_id, index: u64::MAX })));
         Self::new(store, coverage)
     }
@@ -72,15 +72,11 @@ impl LogStore {
 
     /// Runs [`entries`](Self::entries) on a blocking thread, because a write that waits for free
     /// space can delay it.
-    async fn read(
-        &self,
-        range: impl RangeBounds<u64>,
-        bytes_max: usize,
-    ) -> Result<Vec<Entry>, StorageError> {
+    async fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let range = (range.start_bound().cloned(), range.end_bound().cloned());
         let log = self.clone();
         let read = self.store.run(move |_| log.entries(range, bytes_max));
-        read.await.map_err(|error| StorageIOError::read_logs(&error).into())
+        Ok(read.await?)
     }
 
     /// Runs one transaction on a blocking thread.
@@ -124,60 +120,52 @@ impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         self.read(range, usize::MAX).await
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, StorageError> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.read(start..end, READ_BYTES).await
+    }
+
+    /// The leader reads its vote for each batch of entries, so this too needs a blocking thread.
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        let form = self.store.run(|store| store.get::<VoteRepr>(key::VOTE)).await?;
+        Ok(form.map(Into::into))
     }
 }
 
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
-        self.state().map_err(|error| StorageIOError::read_logs(&error).into())
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        Ok(self.state()?)
     }
 
     async fn get_log_reader(&mut self) -> Self {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let (form, began) = (VoteRepr::from(*vote), Instant::now());
         let saved = self.store.run(move |store| store.put(key::VOTE, &form)).await;
         self.vote_write_time.send_replace(began.elapsed());
-        saved.map_err(|error| StorageIOError::write_vote(&error).into())
+        Ok(saved?)
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        let form = self.store.get::<VoteRepr>(key::VOTE);
-        form.map(|vote| vote.map(Into::into))
-            .map_err(|error| StorageIOError::read_vote(&error).into())
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
         let values = [(key::COMMITTED, value::encode(&LogIdRepr::from(committed)))];
         // The commit index is only a hint for a restart, so it becomes durable with the next write.
         let saved = self.write(Durability::None, move |txn| insert_all(txn, &values));
-        saved.await.map_err(|error| StorageIOError::write(&error).into())
+        Ok(saved.await?)
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        self.store.log_id(key::COMMITTED).map_err(|error| StorageIOError::read(&error).into())
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        Ok(self.store.log_id(key::COMMITTED)?)
     }
 
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        callback: LogFlushed<Types>,
-    ) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -193,28 +181,28 @@ impl RaftLogStorage<Types> for LogStore {
         });
         let written = written.await;
         // Completion is reported only after the entries are durable (I8).
-        callback.log_io_completed(written.clone().map_err(std::io::Error::other));
-        written.map_err(|error| StorageIOError::write_logs(&error).into())
+        callback.io_completed(written.clone().map_err(Into::into));
+        Ok(written?)
     }
 
-    async fn truncate(&mut self, since: LogId) -> Result<(), StorageError> {
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let since = last.map_or(0, |last| last.index + 1);
         let cut = self.write(Durability::Immediate, move |txn| {
-            Ok(txn.open_table(LOG)?.retain_in(since.index.., |_, _| false)?)
+            Ok(txn.open_table(LOG)?.retain_in(since.., |_, _| false)?)
         });
-        cut.await.map_err(|error| StorageIOError::write_logs(&error).into())
+        Ok(cut.await?)
     }
 
-    async fn purge(&mut self, upto: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         // openraft may request a purge before the covering snapshot is durable. A crash would then
         // lose both the entries and their effect.
-        let covered = self.wait_covered(upto).await;
-        covered.map_err(|error| StorageIOError::write_logs(&error))?;
+        self.wait_covered(upto).await?;
         let marker = [(key::PURGED, value::encode(&LogIdRepr::from(upto)))];
         // One transaction ensures that there is no gap between the purge marker and the log.
         let purged = self.write(Durability::Immediate, move |txn| {
             insert_all(txn, &marker)?;
             Ok(txn.open_table(LOG)?.retain_in(..=upto.index, |_, _| false)?)
         });
-        purged.await.map_err(|error| StorageIOError::write_logs(&error).into())
+        Ok(purged.await?)
     }
 }

@@ -6,11 +6,12 @@ use super::{MetaStore, StoreError, key};
 use crate::Catalogue;
 use crate::raft::snapshot::Position;
 use crate::raft::{
-    ApplyResult, Entry, LogId, ReplicatedState, StorageError, StoredMembership, Types, snapshot,
+    LogId, ReplicatedState, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, Types, snapshot,
 };
-use openraft::storage::RaftStateMachine;
-use openraft::{OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageIOError};
-use std::{io::Cursor, sync::Arc};
+use futures_util::{Stream, TryStreamExt as _};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{OptionalSend, RaftSnapshotBuilder};
+use std::{io, sync::Arc};
 use tokio::sync::watch;
 
 /// The state machine that openraft drives.
@@ -79,10 +80,12 @@ impl StateMachine {
     }
 }
 
-pub(crate) fn as_snapshot(id: String, bytes: Vec<u8>, position: Position) -> Snapshot<Types> {
+pub(crate) fn as_snapshot(id: String, bytes: Vec<u8>, position: Position) -> Snapshot {
     let (last_log_id, last_membership) = position;
-    let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id: id };
-    Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }
+    Snapshot {
+        meta: SnapshotMeta { last_log_id, last_membership },
+        snapshot: SnapshotData { id, bytes },
+    }
 }
 
 /// A copy of the state from which a snapshot is built.
@@ -93,45 +96,50 @@ pub(crate) struct Builder {
 }
 
 impl RaftSnapshotBuilder<Types> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let (snapshots, state) = (self.snapshots.clone(), self.state.clone());
         let built = self.store.run(move |_| {
             let bytes = snapshot::encode(&state);
-            // The id is unique, so that a receiver never mixes the chunks of two snapshots.
             let id = uuid::Uuid::new_v4().to_string();
             snapshots.keep(&id, &bytes, state.last)?;
             Ok(as_snapshot(id, bytes, (state.last, state.membership)))
         });
-        built.await.map_err(|error| StorageIOError::write_snapshot(None, &error).into())
+        Ok(built.await?)
     }
 }
 
 impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotData = SnapshotData;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.state.last, self.state.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ApplyResult>, StorageError>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let (mut applied, mut unerased) = (Vec::new(), None);
-        for entry in entries {
+        let (mut responses, mut unerased) = (Vec::new(), None);
+        while let Some((entry, responder)) = entries.try_next().await? {
             let (index, keys) = (entry.log_id.index, self.state.catalogue.encrypted_count());
-            applied.push(self.state.apply(entry));
+            let result = self.state.apply(entry);
+            responses.extend(responder.map(|responder| (responder, result)));
             if self.state.catalogue.encrypted_count() < keys {
                 unerased = Some(index);
             }
         }
         if let Some(index) = unerased {
-            let noted = self.store.run(move |store| store.put(key::UNERASED, &index)).await;
-            noted.map_err(|error| StorageIOError::write_state_machine(&error))?;
+            self.store.run(move |store| store.put(key::UNERASED, &index)).await?;
         }
+        // A proposer must find its change in the catalogue once it has the response.
         self.publish();
-        Ok(applied)
+        for (responder, result) in responses {
+            responder.send(result);
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
@@ -139,34 +147,21 @@ impl RaftStateMachine<Types> for StateMachine {
         Builder { store, snapshots, state: self.state.clone() }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        Ok(Box::new(Cursor::new(Vec::new())))
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta<crate::raft::RaftId, openraft::BasicNode>,
-        received: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError> {
-        let bytes = received.into_inner();
-        let decoding = self.store.run(move |store| {
-            let state = snapshot::decode(&bytes).map_err(|error| store.error(error))?;
-            Ok((bytes, state))
+    async fn install_snapshot(&mut self, _: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
+        let snapshots = self.snapshots.clone();
+        let installed = self.store.run(move |store| {
+            let state = snapshot::decode(&data.bytes).map_err(|error| store.error(error))?;
+            snapshots.install(&data.id, &data.bytes, state.last)?;
+            Ok(state)
         });
-        let unreadable = |error| StorageIOError::read_snapshot(Some(meta.signature()), &error);
-        let (bytes, state) = decoding.await.map_err(unreadable)?;
-        let (snapshots, id, at) = (self.snapshots.clone(), meta.snapshot_id.clone(), state.last);
-        let saved = self.store.run(move |_| snapshots.install(&id, &bytes, at)).await;
-        saved.map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error))?;
-        self.state = state;
+        self.state = installed.await?;
         self.publish();
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let snapshots = self.snapshots.clone();
-        let held = self.store.run(move |_| snapshots.current()).await;
-        let held = held.map_err(|error| StorageIOError::read_snapshot(None, &error))?;
+        let held = self.store.run(move |_| snapshots.current()).await?;
         Ok(held.map(|StoredRaftSnapshot { id, bytes, decoded }| as_snapshot(id, bytes, decoded)))
     }
 }

@@ -69,12 +69,12 @@ async fn run(order: [Event; 3], applied: u64, at: LogId, tail: u64, seed: u64) -
     let term = |index| if index > applied { tail } else { 1 };
     let entries = (0..10).map(|index| blank(log_id(term(index), index)));
     log.blocking_append(entries.clone()).await.unwrap();
-    machine.apply(entries.clone().take(3)).await.unwrap();
+    testdisk::apply(&mut machine, entries.clone().take(3)).await;
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     log.save_committed(Some(log_id(1, applied))).await.unwrap();
     // Saving the vote also makes the preceding commit hint durable.
     log.save_vote(&Vote::new(tail, RaftId(NODE))).await.unwrap();
-    machine.apply(entries.take(applied as usize + 1).skip(3)).await.unwrap();
+    testdisk::apply(&mut machine, entries.take(applied as usize + 1).skip(3)).await;
     let mut builder = machine.get_snapshot_builder().await;
     disk.0.lock().unwrap().seen.clear();
 

@@ -8,7 +8,7 @@ use crate::raft::{Entry, Vote};
 use holdfast_types::ClusterId;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{EntryPayload, RaftLogReader as _};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ async fn held(store: &MetaStore) -> StoreContents {
         log: entries.iter().map(|e| (e.log_id.index, e.log_id.leader_id.term)).collect(),
         purged: state.last_purged_log_id.map(|id| id.index),
         cluster: store.get(key::CLUSTER).unwrap(),
-        snapshot: snapshot.map(|snapshot| snapshot.meta.snapshot_id),
+        snapshot: snapshot.map(|snapshot| snapshot.snapshot.id),
         incarnation: Some(store.store_id()),
     }
 }
@@ -54,7 +54,8 @@ async fn step(store: &MetaStore, held: &mut StoreContents, term: u64, random: &m
         }
         1 if held.log.len() > 2 => {
             let since = random.random_range(last - 1..=last);
-            log.truncate(log_id(held.log[&since], since)).await.unwrap();
+            let kept = log_id(held.log[&(since - 1)], since - 1);
+            log.truncate_after(Some(kept)).await.unwrap();
             held.log.retain(|index, _| *index < since);
         }
         2 if held.log.len() > 2 => {

@@ -2,15 +2,15 @@
 //! kept, lost or torn.
 
 use super::{MetaStore, fill};
-use crate::raft::{LogId, RaftId, ReplicatedState, snapshot};
+use crate::raft::{
+    Entry, LeaderId, LogId, RaftId, ReplicatedState, SnapshotData, SnapshotMeta, snapshot,
+};
 use crate::store::StateMachine;
 use holdfast_types::NodeId;
 use openraft::storage::RaftStateMachine as _;
-use openraft::{LeaderId, SnapshotMeta};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
-use redb::{Database, StorageBackend};
-use std::io;
+use redb::{BackendError, Database, StorageBackend};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
@@ -70,23 +70,23 @@ impl Disk {
 }
 
 impl StorageBackend for Disk {
-    fn len(&self) -> Result<u64, io::Error> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.lock().unwrap().live.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let device = self.0.lock().unwrap();
         let at = offset as usize;
         out.copy_from_slice(&device.live[at..at + out.len()]);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> Result<(), io::Error> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.0.lock().unwrap().live.resize(len as usize, 0);
         Ok(())
     }
 
-    fn sync_data(&self) -> Result<(), io::Error> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut device = self.0.lock().unwrap();
         let cut = device.cut();
         device.seen.push(cut);
@@ -95,7 +95,7 @@ impl StorageBackend for Disk {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut device = self.0.lock().unwrap();
         let at = offset as usize;
         device.live[at..at + data.len()].copy_from_slice(data);
@@ -128,11 +128,13 @@ pub(super) fn log_id(term: u64, index: u64) -> LogId {
 /// Installs an empty state as of `at`.
 pub(super) async fn install(machine: &mut StateMachine, id: &str, at: LogId) {
     let state = ReplicatedState { last: Some(at), ..ReplicatedState::default() };
-    let received = Box::new(io::Cursor::new(snapshot::encode(&state)));
-    let meta = SnapshotMeta {
-        last_log_id: state.last,
-        last_membership: state.membership,
-        snapshot_id: id.to_owned(),
-    };
-    machine.install_snapshot(&meta, received).await.unwrap();
+    let data = SnapshotData { id: id.to_owned(), bytes: snapshot::encode(&state) };
+    let meta = SnapshotMeta { last_log_id: state.last, last_membership: state.membership };
+    machine.install_snapshot(&meta, data).await.unwrap();
+}
+
+/// Applies entries for which no proposer waits.
+pub(super) async fn apply(machine: &mut StateMachine, entries: impl Iterator<Item = Entry> + Send) {
+    let entries = futures_util::stream::iter(entries.map(|entry| Ok((entry, None))));
+    machine.apply(entries).await.unwrap();
 }

@@ -2,10 +2,10 @@
 
 use super::{LogStore, MetaStore, StateMachine, key};
 use crate::MetaError;
-use crate::raft::{StorageError, Types};
+use crate::raft::Types;
 use holdfast_types::NodeId;
-use openraft::StorageIOError;
-use openraft::testing::{StoreBuilder, Suite};
+use openraft::StorageError;
+use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
 const NODE: NodeId = NodeId::from_u128(1);
@@ -13,18 +13,18 @@ const NODE: NodeId = NodeId::from_u128(1);
 struct Builder;
 
 impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
-        let dir = tempfile::tempdir().map_err(|error| StorageIOError::write(&error))?;
-        let store = MetaStore::open(dir.path(), NODE).map_err(|e| StorageIOError::read(&e))?;
-        let machine = StateMachine::load(store.clone()).map_err(|e| StorageIOError::read(&e))?;
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<Types>> {
+        let dir = tempfile::tempdir().unwrap();
+        let store = MetaStore::open(dir.path(), NODE).unwrap();
+        let machine = StateMachine::load(store.clone()).unwrap();
         // The suite purges logs that no snapshot covers, which Raft never does.
         Ok((dir, LogStore::alone(store), machine))
     }
 }
 
-#[test]
-fn the_store_passes_openrafts_suite() {
-    Suite::test_all(Builder).unwrap();
+#[tokio::test]
+async fn the_store_passes_openrafts_suite() {
+    Suite::test_all(Builder).await.unwrap();
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub(super) fn trusted_pages(path: &Path) -> Result<(), DatabaseError> {
 
 fn is_locked(path: &Path) -> Result<bool, DatabaseError> {
     let file = File::options().read(true).write(true).open(path)?;
-    let file = FileBackend::new(file).map_err(DatabaseError::Open)?;
+    let file = FileBackend::new(file);
     let is_refused = matches!(file.try_lock_range(Unbounded, Unbounded), Ok(false));
     file.close()?;
     Ok(is_refused)

@@ -6,7 +6,7 @@ use holdfast_trust::{
     Fingerprint, KeyStore, RotationStep, TrustStore, TrustStoreChange, check_issuer,
 };
 use holdfast_types::NodeId;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 

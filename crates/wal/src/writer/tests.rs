@@ -253,7 +253,7 @@ fn an_append_that_does_not_fit_is_refused_and_headroom_is_kept() {
 
 #[test]
 fn accepted_entries_of_any_size_always_fit() {
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
     for seed in 0..20 {
         let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(seed);
         let mut rig = TestLog::new(4);

@@ -56,7 +56,7 @@ struct VersionPoll {
     asked: MemberSet,
     /// The members that have answered, with metadata or with an error.
     replied: MemberSet,
-    answers: SmallVec<[(MemberId, BlockAuths); MEMBERS_MAX as usize]>,
+    answers: SmallVec<(MemberId, BlockAuths), { MEMBERS_MAX as usize }>,
     /// An answer has arrived since the last count.
     has_new_answers: bool,
 }

@@ -6,7 +6,7 @@ use crate::core::{EngineCommand, EngineEvent, MemberId};
 use holdfast_replica::ReadError;
 use holdfast_types::Epoch;
 use holdfast_wire::{Refusal, catchup::CatchUpError};
-use rand::Rng;
+use rand::RngExt;
 
 impl World {
     /// Delivers an engine's next message to a replica.

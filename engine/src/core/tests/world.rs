@@ -11,7 +11,7 @@ use holdfast_block::{BlockError, Context, Op, Payload, Reply, Request, SessionId
 use holdfast_io::BufPool;
 use holdfast_types::{Epoch, Generation, Lsn};
 use holdfast_wire::Credits;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::{
     collections::{HashMap, VecDeque},

@@ -157,12 +157,12 @@ impl ApplyBatch {
     /// been started.
     pub(crate) fn slots_to_prefetch(
         &mut self,
-    ) -> Option<(ReplicaNo, SmallVec<[SlotNo; PREFETCHED]>)> {
+    ) -> Option<(ReplicaNo, SmallVec<SlotNo, PREFETCHED>)> {
         let leaf = self.order.get(self.next).filter(|_| self.prefetched <= self.dispatched)?;
         let numbers =
             std::iter::successors(Some(leaf.slots), |left| Some(left & left.checked_sub(1)?));
         let numbers = numbers.take_while(|left| *left != 0).map(u64::trailing_zeros);
-        let slots: SmallVec<_> =
+        let slots: SmallVec<_, _> =
             numbers.take(PREFETCHED).map(|nth| leaf.format.slot(leaf.leaf, nth)).collect();
         self.prefetched = self.dispatched + slots.len();
         Some((leaf.replica_no, slots))

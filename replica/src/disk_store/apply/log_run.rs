@@ -11,7 +11,7 @@ pub(super) const READ_BLOCKS_MAX: usize = 64;
 /// A read continues across this many unwanted blocks. A further request costs about as much.
 const GAP_BLOCKS_MAX: usize = 8;
 
-pub(super) type LogRuns = SmallVec<[LogRun; SLOT_BLOCKS]>;
+pub(super) type LogRuns = SmallVec<LogRun, SLOT_BLOCKS>;
 
 /// Blocks that are adjacent both in their slot and in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

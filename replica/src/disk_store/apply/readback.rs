@@ -70,7 +70,7 @@ pub(crate) struct Readback {
     slots: Slab<PlannedSlot>,
     unread: BinaryHeap<LowestFirst>,
     /// The reads in flight.
-    reads: Slab<SmallVec<[Transfer; READ_BLOCKS_MAX]>>,
+    reads: Slab<SmallVec<Transfer, READ_BLOCKS_MAX>>,
     /// Verified data that waits to be written.
     ready: VecDeque<(Transfer, Buf)>,
     /// Verified blocks to redirect, each with its slot's key and its index within the slot.
@@ -78,7 +78,7 @@ pub(crate) struct Readback {
     /// One pool block for each redirected block whose write has not started.
     pool_blocks: VecDeque<PhysBlock>,
     /// The writes of redirected blocks in flight, with the key of each block's slot.
-    packed: Slab<SmallVec<[u32; PACKED_BLOCKS_MAX]>>,
+    packed: Slab<SmallVec<u32, PACKED_BLOCKS_MAX>>,
     /// Runs in `reads` and `ready`, and blocks in `to_pack`.
     ahead: usize,
     writes: usize,
@@ -146,8 +146,8 @@ impl Readback {
     }
 
     /// Removes the lowest unread runs that one request can cover.
-    fn next_read(&mut self) -> SmallVec<[Transfer; READ_BLOCKS_MAX]> {
-        let mut read = SmallVec::<[Transfer; READ_BLOCKS_MAX]>::new();
+    fn next_read(&mut self) -> SmallVec<Transfer, READ_BLOCKS_MAX> {
+        let mut read = SmallVec::<Transfer, READ_BLOCKS_MAX>::new();
         while let Some(LowestFirst((next, _))) = self.unread.peek() {
             if let (Some((first, _)), Some((last, _))) = (read.first(), read.last())
                 && !next.joins(*first, *last)

@@ -54,7 +54,7 @@ pub(crate) struct SlotTask {
     /// The blocks to copy, and the record that locates them.
     copied: Option<(BlockMask, MapRecord)>,
     /// The fresh slots that newer records have superseded.
-    superseded: SmallVec<[PhysSlot; 8]>,
+    superseded: SmallVec<PhysSlot, 8>,
     /// Operations in flight.
     waiting: u32,
 }
@@ -206,7 +206,7 @@ impl Applier<'_> {
         let (mut logged, mut uncached): (BlockMask, BlockMask) = (0, 0);
         let mut offsets = [0; SLOT_BLOCKS];
         // The cached records that no later slot needs. Each supplies a block, so the list is short.
-        let mut used_up = SmallVec::<[Lsn; SLOT_BLOCKS]>::new();
+        let mut used_up = SmallVec::<Lsn, SLOT_BLOCKS>::new();
         for (lsn, covers) in self.replicas.chain(replica, slot, target) {
             let Some(record) = replica.log.record(lsn) else {
                 unreachable!("the index refers only to records in the log")

@@ -26,7 +26,7 @@ impl FillHandler<'_> {
         blocks: impl Iterator<Item = PhysBlock>,
         data: &[Buf],
     ) -> u32 {
-        let blocks: SmallVec<[PhysBlock; SLOT_BLOCKS]> = blocks.collect();
+        let blocks: SmallVec<PhysBlock, SLOT_BLOCKS> = blocks.collect();
         let (mut left, mut writes) = (BufCursor::new(data), 0);
         for run in blocks.chunk_by(|a, b| a.0 + 1 == b.0) {
             let (file, offset) = self.storage.store.block_location(run[0]);

@@ -175,10 +175,10 @@ impl SlotIndex {
         slots: &[SlotNo],
         mut visit: impl FnMut(Lsn),
     ) {
-        let mut cursors: SmallVec<[u32; PREFETCHED]> =
+        let mut cursors: SmallVec<u32, PREFETCHED> =
             slots.iter().filter_map(|slot| Some(self.slots.get(slot)?.head)).collect();
         while !cursors.is_empty() {
-            cursors.retain(|at| {
+            cursors.retain_mut(|at| {
                 let Some(node) = nodes.slab.get(*at as usize) else { return false };
                 visit(node.lsn);
                 *at = node.uncovered;

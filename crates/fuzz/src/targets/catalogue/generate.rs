@@ -162,7 +162,8 @@ fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Kno
         }
         1 => Command::DropReplica { stripe: volume.first_stripe(), generation, replica },
         2 => {
-            let node = Some(input.pick(&known.nodes)).filter(|_| !input.u8().is_multiple_of(4));
+            let node = input.pick(&known.nodes);
+            let node = (!input.u8().is_multiple_of(4)).then_some(node);
             Command::MaintenanceAttach { volume, epoch: Epoch::new(generation.get()), node }
         }
         3 => {

@@ -6,7 +6,7 @@ use super::*;
 use crate::raft::{ReplicatedState, snapshot};
 use crate::{FeatureLevel, Incarnation, ProgressChange, ReplicaLabel, TrashChange};
 use holdfast_types::Lsn;
-use rand::{Rng, SeedableRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 

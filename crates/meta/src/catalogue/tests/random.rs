@@ -7,7 +7,7 @@ use crate::{
     VolumeSource,
 };
 use holdfast_types::reservations::{InitiatorNexus, ReservationChange};
-use rand::{Rng, SeedableRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 
 const NODES: u128 = 12;

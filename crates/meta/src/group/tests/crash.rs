@@ -25,7 +25,7 @@ async fn child() {
     host.join(&[]).await;
     propose(&host, put_node(1)).await.unwrap();
     let first = marks(host.group()).last().map_or(1, |last| last + 1);
-    for number in first.. {
+    for number in first..u128::MAX {
         propose(&host, mark(number)).await.unwrap();
         println!("answered {number}");
     }

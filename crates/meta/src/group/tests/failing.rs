@@ -21,6 +21,41 @@ async fn a_new_leader_is_elected_after_the_leader_stops() {
     assert_eq!(dead.current_marks().await, [10, 11]);
 }
 
+/// The third voter refuses until its lease ends, so the successor needs the leader's own vote.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_hands_over_votes_during_its_lease() {
+    let (_world, hosts) = registered(3, 1).await;
+    let leader = leader_of(&hosts.iter().collect::<Vec<_>>()).await;
+    let next = hosts.iter().find(|host| host.id != leader.id).unwrap();
+    propose(leader, mark(1)).await.unwrap();
+    leader.group().inner.is_handing_over.store(true, std::sync::atomic::Ordering::SeqCst);
+    let metrics = leader.group().inner.metrics();
+    let vote = crate::raft::Vote::new(metrics.current_term + 100, crate::raft::RaftId(next.id));
+    // This log is at least as long as the leader's, even after another election.
+    let last = crate::raft::LogId { leader_id: vote.leader_id, index: 1000 };
+    let request = message::GroupRequest::Vote { vote: vote.into(), last: Some(last.into()) };
+    let shared = &next.group().inner.shared;
+    let answer = shared.ask(Some(leader.id), &leader.address, request, LONG).await;
+    assert_matches!(answer, Ok(message::GroupResponse::Voted { granted: true, .. }));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_without_a_quorum_refuses_a_change_and_never_makes_it() {
+    let (world, hosts) = registered(3, 1).await;
+    let leader = leader_of(&hosts.iter().collect::<Vec<_>>()).await;
+    // No other leader can be elected, so an appended entry would be committed later.
+    for host in &hosts {
+        host.group().inner.abstain(elections::Abstention::Resigned, true);
+    }
+    world.isolate(leader, &hosts.iter().filter(|host| host.id != leader.id).collect::<Vec<_>>());
+    until("the lease to end", || leader.status().quorum_silent_ms > Some(1200)).await;
+    let refused = leader.group().propose(mark(1), Duration::from_millis(300)).await;
+    assert_matches!(refused, Err(ProposeError::Unavailable(_)));
+    world.heal();
+    propose(leader, mark(2)).await.unwrap();
+    assert_eq!(leader.current_marks().await, [2]);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voters_with_slow_disks_elect_a_leader() {
     for slow in [1, 2] {
@@ -217,11 +252,12 @@ async fn a_retried_proposal_is_applied_once_and_returns_the_first_result() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
+async fn a_follower_behind_the_purged_log_gets_a_snapshot_in_chunks() {
     let mut hosts = new_hosts(&Arc::default(), 3);
     let seeds = seeds(&hosts);
     for host in &mut hosts {
-        host.tuning = Tuning { snapshot_logs: 20, keep_logs: 5, ..host.tuning };
+        host.tuning =
+            Tuning { snapshot_logs: 20, keep_logs: 5, snapshot_chunk_bytes: 1000, ..host.tuning };
         host.go(&seeds).await;
     }
     for host in &hosts {

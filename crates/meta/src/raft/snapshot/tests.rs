@@ -3,7 +3,8 @@
 mod tagged;
 
 use super::*;
-use crate::raft::{Entry, LogId, Membership, Proposal, RaftId, RequestId, repr::EntryRepr};
+use crate::raft::LeaderId;
+use crate::raft::{Entry, LogId, Proposal, RaftId, RequestId, repr::EntryRepr};
 use crate::{
     Access, Command, Creation, DiskSpec, FillLimits, Fullness, NodeSpec, PlacementRules,
     Precondition, ReplicaMember, ReplicaSet, TagOwner, VolumeSource, VolumeSummary, ZonePolicy,
@@ -12,7 +13,7 @@ use holdfast_types::{
     AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
     codec,
 };
-use openraft::{BasicNode, EntryPayload, LeaderId};
+use openraft::{BasicNode, EntryPayload};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -86,8 +87,10 @@ fn entries() -> Vec<Entry> {
     let ids = BTreeSet::from([RaftId::from(0x44), RaftId::from(0x45)]);
     let address = |(id, addr): (u64, &str)| (RaftId::from(id), BasicNode::new(addr));
     let nodes = BTreeMap::from([(0x44, "h:1"), (0x45, "h:2"), (0x46, "h:9")].map(address));
-    let mut payloads =
-        vec![EntryPayload::Membership(Membership::new(vec![ids], nodes)), EntryPayload::Blank];
+    let mut payloads = vec![
+        EntryPayload::Membership(crate::raft::membership(vec![ids], nodes)),
+        EntryPayload::Blank,
+    ];
     payloads.extend(commands().into_iter().enumerate().map(|(i, command)| {
         EntryPayload::Normal(Proposal { request: RequestId(i as u128), since: 1, command })
     }));

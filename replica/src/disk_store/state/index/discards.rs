@@ -22,7 +22,7 @@ struct GroupDiscard {
 /// The discards of one volume by group, oldest first. No list and no bitmap is empty.
 #[derive(Debug, Default)]
 pub(super) struct SlotDiscards {
-    groups: IdMap<u64, SmallVec<[GroupDiscard; 1]>>,
+    groups: IdMap<u64, SmallVec<GroupDiscard, 1>>,
 }
 
 impl SlotDiscards {
@@ -53,7 +53,7 @@ impl SlotDiscards {
     pub(super) fn remove_upto(&mut self, slot: SlotNo, upto: Lsn) {
         let (group, bit) = locate(slot);
         let Some(list) = self.groups.get_mut(&group) else { return };
-        list.retain(|discard| {
+        list.retain_mut(|discard| {
             if discard.lsn <= upto {
                 discard.slots &= !bit;
             }

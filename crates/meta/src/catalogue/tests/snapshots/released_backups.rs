@@ -10,7 +10,7 @@ use crate::{
     ScheduleAction, ScheduleOptions, ScheduleSpec, TargetName, Volume,
 };
 use holdfast_types::VolumeId;
-use rand::{Rng, SeedableRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 
 /// The checksum that release 0.6 computes in the test below.
@@ -78,7 +78,7 @@ fn step(rng: &mut ChaCha8Rng, catalogue: &Catalogue, n: u128) -> Vec<Command> {
         13 | 14 => {
             let actions = [ScheduleAction::Snapshot, ScheduleAction::Backup, ScheduleAction::Drill];
             let spec = keep_s.map(|interval_s| ScheduleSpec {
-                target: Some(target).filter(|_| !n.is_multiple_of(3)),
+                target: (!n.is_multiple_of(3)).then_some(target),
                 schedule: Schedule { interval_s, keep: 2, last_s: number },
                 options: ScheduleOptions { keep_periods: [n as u32 % 2; 3], ..Default::default() },
             });
