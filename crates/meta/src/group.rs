@@ -392,9 +392,15 @@ impl MetaGroup {
             true => !status.voters.contains(&node) && status.leader != Some(node),
             false => !status.changing && !status.addresses.contains_key(&node),
         };
-        match tokio::time::timeout_at(until, status.wait_for(left)).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
+        let has_left = async {
+            tokio::select! {
+                has_left = async { status.wait_for(left).await.is_ok() } => has_left,
+                () = self.inner.until_unlisted(), if node == self.inner.me() => true,
+            }
+        };
+        match tokio::time::timeout_at(until, has_left).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(ProposeError::Unknown),
         }
     }
 

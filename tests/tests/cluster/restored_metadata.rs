@@ -166,7 +166,7 @@ fn a_running_compute_node_follows_a_restored_voter() {
     let image = restart(cluster, 0..1, || cluster.image(0, true).unwrap());
     create_with_sevens(cluster, "lost");
     cluster.until_at(1, "volume list", |it| names(it) == ["lost"]);
-    // A lone voter keeps its term, so both logs have the same ids.
+    // Both starts from the image lead to the same term, so both logs have the same ids.
     cluster.freeze(1).unwrap();
     restart(cluster, 0..1, || image.restore().unwrap());
     ["a", "b"].into_iter().for_each(|name| create_with_sevens(cluster, name));

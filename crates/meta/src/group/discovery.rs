@@ -3,6 +3,7 @@
 
 use super::Incarnation;
 use super::formation::with_failures;
+use super::handle::LEADER_TIMEOUT;
 use super::inner::GroupInner;
 use super::message::{Discovery, GroupRequest, GroupResponse};
 use super::network::NetworkContext;
@@ -99,6 +100,23 @@ impl GroupInner {
             if self.pause(DISCOVERY_INTERVAL_MS).await {
                 return;
             }
+        }
+    }
+
+    /// Waits until the leader no longer lists this node. The entry that removes a member is not sent
+    /// to that member, so it has to ask.
+    pub(super) async fn until_unlisted(&self) {
+        let me = self.me();
+        loop {
+            if let Some((leader, address)) = self.leader().filter(|(leader, _)| *leader != me) {
+                let asked =
+                    self.shared.ask(Some(leader), &address, GroupRequest::Discover, LEADER_TIMEOUT);
+                if matches!(asked.await, Ok(GroupResponse::Discovered(it)) if !it.members.contains_key(&me))
+                {
+                    return;
+                }
+            }
+            tokio::time::sleep(super::RETRY).await;
         }
     }
 

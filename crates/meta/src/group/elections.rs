@@ -1,7 +1,7 @@
 //! Elections among voters whose disks are slow.
 //!
 //! A voter stores its vote before it answers. openraft waits for that answer only for its
-//! minimum election timeout, and then starts a new term, so disks that need longer would never elect
+//! election timeout, and then starts a new term, so disks that need longer would never elect
 //! a leader. A node that sees such a late vote therefore suspends openraft's timer, and campaigns
 //! with a growing backoff. It sends each vote request twice: the first one gives the voters time to
 //! store their votes, and they answer openraft's own request from memory. Only that answer counts,

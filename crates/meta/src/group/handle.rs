@@ -10,7 +10,7 @@ use super::receive::ChunkOutcome;
 use super::{BootstrapMode, Incarnation, MetaConfig};
 use crate::FeatureLevel;
 use crate::raft::repr::{EntryRepr, LogIdRepr, VoteRepr};
-use crate::raft::{Entry, LogId, Proposal, RaftId, Types};
+use crate::raft::{Entry, LeaderId, LogId, Proposal, RaftId, Types};
 use crate::store::{as_snapshot, key};
 use holdfast_types::NodeId;
 use openraft::errors::{ClientWriteError, ForwardReason, LinearizableReadError, RaftError};
@@ -126,7 +126,7 @@ impl GroupInner {
             GroupRequest::Vote { vote, last } => {
                 let rpc = VoteRequest {
                     vote: vote.into(),
-                    last_log_id: last.map(Into::into),
+                    last_log_id: last.map(|last| candidate_last(last.into())),
                     leadership_transfer_from: self.handed_over_vote(),
                 };
                 if !self.may_vote_for(rpc.last_log_id) {
@@ -370,6 +370,13 @@ pub(super) fn append_request(
     } else {
         Err(RefusalReason::Malformed("the log entries are not consecutive".to_owned()))
     }
+}
+
+/// The end of a candidate's log, for the comparison with a voter's. Each founder writes the same first
+/// entry under its own id, so that id must not count against a candidate.
+fn candidate_last(last: LogId) -> LogId {
+    let highest = LeaderId { term: 0, node_id: RaftId(NodeId::from_u128(u128::MAX)) };
+    last.max(LogId { leader_id: highest, index: 0 })
 }
 
 /// The response to a write that Raft has not committed.

@@ -136,6 +136,9 @@ impl GroupInner {
         let network =
             Network { shared: shared.clone(), snapshot_chunk_bytes: tuning.snapshot_chunk_bytes };
         let (catalogue, applied) = (machine.catalogue(), machine.applied());
+        // A sole voter campaigns as soon as Raft runs, so the abstention must be in place before.
+        let abstentions = BTreeSet::from_iter(lost.map(|_| Abstention::LostEntries));
+        let raft_config = openraft::Config { enable_elect: abstentions.is_empty(), ..raft_config };
         let raft = Raft::new(RaftId(node), Arc::new(raft_config), network, log.clone(), machine);
         let raft = raft.await.map_err(stopped)?;
         let inner = Self {
@@ -160,7 +163,7 @@ impl GroupInner {
             lost_catalogue,
             lower_leader: watch::Sender::new(None),
             levels: LevelState::default(),
-            abstentions: Mutex::default(),
+            abstentions: Mutex::new(abstentions),
             is_handing_over: false.into(),
             unanswered_since: Mutex::default(),
             stop: watch::Sender::new(false),

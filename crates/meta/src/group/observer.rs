@@ -230,6 +230,10 @@ impl GroupInner {
         if metrics.current_leader.is_none_or(|leader| leader.0 != self.me()) {
             return GroupResponse::NotLeader(self.leader());
         }
+        // The metrics name a new leader before they show its stored vote.
+        if !metrics.vote.is_committed() || metrics.vote.leader_id.node_id.0 != self.me() {
+            return GroupResponse::NotLeader(None);
+        }
         if !self.is_active_member() {
             return GroupResponse::Unsure("too few of the voters answer".to_owned());
         }

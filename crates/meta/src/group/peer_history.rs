@@ -142,10 +142,9 @@ impl GroupInner {
         }
     }
 
-    /// Disables campaigning until this node has regained its lost entries, or no longer demands them.
+    /// Enables campaigning once this node has regained its lost entries, or no longer demands them.
     pub(crate) async fn campaign_when_caught_up(self: Arc<Self>) {
         let Some(lost_id) = self.lost_log_id else { return };
-        self.abstain(Abstention::LostEntries, true);
         let (mut data, mut forked) =
             (self.raft.data_metrics(), self.is_lost_entry_forked.subscribe());
         let settled = data.wait_until(|data| {

@@ -224,6 +224,22 @@ async fn the_leader_can_be_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_voter_can_remove_itself() {
+    for (count, leads) in [(2, false), (2, true), (3, false), (3, true)] {
+        let world = Arc::default();
+        let hosts = cluster(&world, count, 3).await;
+        for number in 1..=count {
+            propose(&hosts[0], put_node(number)).await.unwrap();
+        }
+        all_see_voters(&hosts, &Vec::from_iter(1..=count)).await;
+        let leader = leader_of(&hosts.iter().collect::<Vec<_>>()).await.id;
+        let host = hosts.iter().find(|host| (host.id == leader) == leads).unwrap();
+        let removed = host.group().remove_node(host.id, false, LONG).await;
+        assert_eq!(removed, Ok(()), "{count} voters, leader: {leads}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_node_cannot_be_removed() {
     let (_world, hosts) = registered(1, 1).await;
     let last = hosts[0].group().remove_node(hosts[0].id, true, LONG).await;

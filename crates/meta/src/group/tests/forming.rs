@@ -202,3 +202,22 @@ async fn a_node_that_lost_its_store_cannot_rejoin_under_its_old_id() {
         .expect("form_or_join timed out");
     assert!(matches!(lost, Err(MetaError::LostState { .. })), "{lost:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_votes_for_one_with_a_lower_id() {
+    use crate::raft::{LeaderId, LogId, RaftId, Vote};
+    let mut host = Host::new(&Arc::default(), 2);
+    let group = host.start().await;
+    let (lower, cluster) = (RaftId::from(1), Some(ClusterId::from_u128(1)));
+    let founders = [lower, RaftId(host.id)].map(|id| (id, openraft::BasicNode::new("h9:1")));
+    group.inner.shared.cluster.send_replace(cluster);
+    group.inner.raft.initialize(BTreeMap::from(founders)).await.unwrap();
+    let first = LogId { leader_id: LeaderId { term: 0, node_id: lower }, index: 0 };
+    let (vote, last) = (Vote::new(1000, lower).into(), Some(first.into()));
+    let request = message::GroupRequest::Vote { vote, last };
+    let answer = group.inner.shared.ask(None, &host.address, request, LONG).await;
+    assert!(
+        matches!(answer, Ok(message::GroupResponse::Voted { granted: true, .. })),
+        "{answer:?}"
+    );
+}

@@ -168,3 +168,22 @@ async fn a_node_restored_from_an_old_image_catches_up_before_it_votes() {
     hosts[0].stop().await;
     propose(&image, mark(31)).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_sole_voter_does_not_lead_without_the_entries_that_a_learner_has() {
+    let mut hosts = new_hosts(&Arc::default(), 2);
+    let seeds = seeds(&hosts[..1]);
+    for host in &mut hosts {
+        host.voters = Some(1);
+        host.join(&seeds).await;
+    }
+    hosts[0].stop().await;
+    let mut image = hosts[0].copy(&hosts[0].address);
+    hosts[0].join(&[]).await;
+    propose(&hosts[1], put_node(1)).await.unwrap();
+    hosts[0].stop().await;
+    let group = image.start().await;
+    assert!(group.inner.lost_log_id.is_some());
+    let read = group.read_barrier(Duration::from_secs(2)).await;
+    assert!(matches!(read, Err(ProposeError::Unavailable(_))), "{read:?}");
+}
