@@ -179,7 +179,10 @@ impl GroupInner {
     /// Returns a copy of Raft's metrics. A borrow holds a read lock, and a second borrow while Raft
     /// waits to publish would deadlock both the caller and Raft.
     pub(crate) fn metrics(&self) -> Metrics {
-        self.raft.metrics().borrow_watched().clone()
+        let mut metrics = self.raft.metrics().borrow_watched().clone();
+        // A leader that has removed itself becomes a learner, but Raft keeps naming it as the leader.
+        metrics.current_leader.take_if(|id| id.0 == self.me() && metrics.state.is_learner());
+        metrics
     }
 
     /// Waits until Raft's metrics satisfy `condition`. Returns `false` if Raft stops first.
