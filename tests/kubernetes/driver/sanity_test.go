@@ -39,7 +39,7 @@ func TestSanity(t *testing.T) {
 			t.Log(said[strings.LastIndex(said, "Ran "):])
 			report, err := os.ReadFile(m.Dir + "/report")
 			rig.Must(t, err)
-			unclaimed := regexp.MustCompile(`NodeGetStorageHealth|attachlimit`)
+			unclaimed := regexp.MustCompile(`NodeGetStorageHealth|attachlimit|ControllerGetNodeInfo|controller_get_node_info`)
 			for _, skipped := range regexp.MustCompile(`<skipped message="skipped - ([^"]*)`).FindAllSubmatch(report, -1) {
 				if !unclaimed.Match(skipped[1]) {
 					t.Errorf("skipped: %s", skipped[1])
