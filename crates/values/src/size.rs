@@ -13,7 +13,10 @@ fn refuse(text: &str, cause: &str) -> String {
 /// Parses `10GiB`, `1.5 TB` or a number of bytes.
 pub fn bytes(text: &str) -> Result<u64, String> {
     let text = trim(text);
-    text.parse::<ByteSize>().map(|size| size.as_u64()).map_err(|_| refuse(text, cause(text)))
+    // The library takes only plain spaces before the unit, and would round a bare `1.5` down to a byte.
+    let size = text.replace(char::is_whitespace, " ").parse::<ByteSize>().ok();
+    let size = size.filter(|_| has_unit(text) || !text.contains('.'));
+    size.map(|size| size.as_u64()).ok_or_else(|| refuse(text, cause(text)))
 }
 
 fn cause(text: &str) -> &'static str {
@@ -83,5 +86,14 @@ fn per_second(text: &str) -> &str {
     match text.rsplit_once('/') {
         Some((size, unit)) if is_keyword(unit, "s") || is_keyword(unit, "sec") => size,
         _ => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_fraction_needs_a_unit() {
+        assert_eq!(super::bytes("1.5\u{a0}KiB"), Ok(1536));
+        assert!(super::bytes("1.5").is_err_and(|error| error.contains("unit is missing")));
     }
 }

@@ -29,6 +29,7 @@ const DELETE_BATCH: usize = 1000;
 const DELETE_BATCH_FIRST: usize = 100;
 /// A store answers only after it has deleted every key, so batches are sized to take this long.
 const DELETE_BATCH_TIME: Duration = Duration::from_secs(10);
+const LISTING_NOT_FOUND: &str = "it answers a listing with 404 Not Found; check the endpoint";
 /// The errors of S3 and Azure for an object in an archive tier.
 const ARCHIVED: &[&str] = &["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
 /// The other errors that a read can get because of the object: MinIO's for a lost read quorum, those
@@ -98,7 +99,11 @@ impl Adapter {
         let prefix = format!("{directory}/");
         loop {
             let list = || self.within(0, pages.list_paginated(Some(&prefix), options.clone()));
-            let page = repeat_if_cut_off(list).await?;
+            let page = repeat_if_cut_off(list).await.map_err(|error| match error {
+                // An empty directory has an empty listing, so this says nothing about any object.
+                StoreError::NotFound => StoreError::Failed(LISTING_NOT_FOUND.to_owned()),
+                error => error,
+            })?;
             take(page.result);
             match page.page_token.filter(|token| !token.is_empty()) {
                 None => return Ok(()),
@@ -151,8 +156,8 @@ impl Adapter {
             E::NotFound { .. } => StoreError::NotFound,
             E::AlreadyExists { .. } => StoreError::Exists,
             E::PermissionDenied { .. } | E::Unauthenticated { .. } => StoreError::Denied(cause),
-            // Match on the text, because S3 reports bad tokens with status 400, and listings have
-            // no typed errors.
+            // Match on the text, because S3 reports bad tokens with status 400, and not every
+            // request has typed errors.
             _ if has(&["ExpiredToken", "InvalidToken", "403 Forbidden", "401 Unauthorized"])
                 || has(&["(os error 13)", "(os error 30)"]) =>
             {
@@ -355,6 +360,31 @@ mod tests {
         let text = "Error performing GET - 400 Bad Request: <Error><Code>ExpiredToken</Code>\
                     <Message>The token\nhas expired.</Message><Token-0>hush</Token-0></Error>";
         assert_eq!(summarize(text), "ExpiredToken: The token has expired");
+    }
+
+    #[tokio::test]
+    async fn a_listing_that_is_not_found_does_not_count_as_a_missing_object() {
+        struct WrongEndpoint;
+        #[async_trait::async_trait]
+        impl PaginatedListStore for WrongEndpoint {
+            async fn list_paginated(
+                &self,
+                _: Option<&str>,
+                _: PaginatedListOptions,
+            ) -> object_store::Result<object_store::list::PaginatedListResult> {
+                Err(object_store::Error::NotFound { path: String::new(), source: "404".into() })
+            }
+        }
+        let store = Adapter {
+            store: Box::new(object_store::memory::InMemory::new()),
+            pages: Some(Box::new(WrongEndpoint)),
+            locks: None,
+            prefix: Path::default(),
+            directory: None,
+            secrets: Vec::new(),
+        };
+        let listed = Store::list(&store, "a".into(), String::new()).await;
+        assert_eq!(listed, Err(StoreError::Failed(LISTING_NOT_FOUND.to_owned())));
     }
 
     #[tokio::test]

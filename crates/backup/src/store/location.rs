@@ -196,7 +196,8 @@ impl Location {
         };
         let builder = self.endpoint().into_iter().fold(builder, |it, url| it.with_base_url(url));
         let builder = builder.with_bucket_name(bucket).with_client_options(self.options()?);
-        let builder = builder.with_http_connector(self.transport()?);
+        // Batches use the JSON API, which an `--endpoint` for the XML API need not serve.
+        let builder = builder.with_http_connector(self.transport()?).with_disable_bulk_delete(true);
         Ok(clients(builder.with_retry(retry()).build().map_err(cannot_set_up)?))
     }
 
