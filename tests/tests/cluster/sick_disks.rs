@@ -160,5 +160,10 @@ fn a_hung_disk_holds_up_no_work_on_other_disks() {
     drop(hung);
     cluster.until_at(1, "status", |it| !it["conditions"].to_string().contains("stalled disks"));
     cluster.ask(1, &format!("disk drain {id}")).exits(0, "it can be removed");
-    cluster.run_at(0, &format!("disk remove {id}"));
+    // The condition ends with the first completion, but the refusal only with the next sample of the pace.
+    crate::support::soon("the removal", || {
+        let removed = cluster.ask(0, &format!("disk remove {id}"));
+        assert!(removed.code == 0 || removed.err.contains("has stalled"), "{removed:?}");
+        removed.code == 0
+    });
 }
