@@ -53,10 +53,21 @@ impl GroupInner {
         loop {
             match self.check_for_fork(known.as_ref(), self.leader()).await {
                 Some(true) => return,
-                Some(false) => known = self.state_before_interruption().await,
+                Some(false) => {
+                    self.is_history_compared.send_replace(true);
+                    known = self.state_before_interruption().await;
+                }
+                None if self.leader().is_none() => sleep(super::RETRY).await,
                 None => sleep(COMPARE_RETRY).await,
             }
         }
+    }
+
+    /// Waits until the log that this node started with is known to belong to the group's history. Until
+    /// then, its applied index says nothing about the leader's. Returns `false` on timeout.
+    pub(super) async fn wait_history_compared(&self, until: Instant) -> bool {
+        let mut compared = self.is_history_compared.subscribe();
+        tokio::time::timeout_at(until, compared.wait_for(|it| *it)).await.is_ok()
     }
 
     /// Raft's first metrics do not include the stored state.
@@ -209,6 +220,11 @@ impl GroupInner {
     /// Saves this node's catalogue, and then has the node rejoin its group with an empty log, as it
     /// would join a recovered one. Returns `false` if the caller must try again.
     pub(super) async fn leave_fork(&self, export: CatalogueExport) -> bool {
+        // A heartbeat, an append and the comparison of the logs can all find the fork at once.
+        let _saving = self.saving_fork.lock().await;
+        if self.shared.later.borrow().is_some() {
+            return true;
+        }
         let path = self.shared.config.dir.join(format!("diverged-{}.json", export.log_index));
         let file = path.clone();
         let save = move || crashsafe::atomic_write(&file, export.to_text().as_bytes());

@@ -59,6 +59,10 @@ pub(crate) struct GroupInner {
     pub(crate) lost_catalogue: Option<Arc<Catalogue>>,
     /// The last leader with a lower vote than this node's, and whether the logs have been compared.
     pub(crate) lower_leader: watch::Sender<Option<(crate::raft::Vote, bool)>>,
+    /// See `wait_history_compared`. An observer instead compares the logs in its first poll.
+    pub(crate) is_history_compared: watch::Sender<bool>,
+    /// Held while this node saves a diverged catalogue.
+    pub(crate) saving_fork: tokio::sync::Mutex<()>,
     pub(crate) levels: LevelState,
     pub(crate) abstentions: Mutex<BTreeSet<Abstention>>,
     /// The leader takes no proposals, because it is transferring its leadership.
@@ -141,6 +145,7 @@ impl GroupInner {
         let raft_config = openraft::Config { enable_elect: abstentions.is_empty(), ..raft_config };
         let raft = Raft::new(RaftId(node), Arc::new(raft_config), network, log.clone(), machine);
         let raft = raft.await.map_err(stopped)?;
+        let is_history_compared = watch::Sender::new(shared.config.is_compute);
         let inner = Self {
             shared,
             store,
@@ -162,6 +167,8 @@ impl GroupInner {
             silent_at_start,
             lost_catalogue,
             lower_leader: watch::Sender::new(None),
+            is_history_compared,
+            saving_fork: tokio::sync::Mutex::default(),
             levels: LevelState::default(),
             abstentions: Mutex::new(abstentions),
             is_handing_over: false.into(),

@@ -232,7 +232,9 @@ impl GroupInner {
             asking.unsure = false;
             match answer {
                 Some(GroupResponse::ReadPoint { index }) => {
-                    if self.wait_applied(index, asking.until).await {
+                    if self.wait_history_compared(asking.until).await
+                        && self.wait_applied(index, asking.until).await
+                    {
                         return Ok(());
                     }
                     asking.cause = "this node lags behind the leader".to_owned();

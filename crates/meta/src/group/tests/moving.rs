@@ -187,3 +187,25 @@ async fn a_restored_sole_voter_does_not_lead_without_the_entries_that_a_learner_
     let read = group.read_barrier(Duration::from_secs(2)).await;
     assert!(matches!(read, Err(ProposeError::Unavailable(_))), "{read:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_a_lost_history_passes_no_read_barrier() {
+    let (_world, mut hosts) = marked(3).await;
+    stop_all(&mut hosts).await;
+    let mut images = [0, 1].map(|at| hosts[at].copy(&hosts[at].address));
+    start_all(&mut hosts, &[]).await;
+    for number in 2..=20 {
+        propose(&hosts[2], mark(number)).await.unwrap();
+    }
+    stop_all(&mut hosts).await;
+    start_all(&mut images, &[]).await;
+    propose(&images[0], mark(21)).await.unwrap();
+    let leader = leader_of(&images.iter().collect::<Vec<_>>()).await;
+    let vote = leader.group().inner.metrics().vote;
+    let group = hosts[2].start().await;
+    // A heartbeat names the leader, but no entry that would reveal the other history.
+    let heartbeat = handle::append_request(vote.into(), None, Vec::new()).unwrap();
+    let _ = group.inner.raft.append_entries(heartbeat).await;
+    let read = group.read_barrier(Duration::from_secs(1)).await;
+    assert!(matches!(read, Err(ProposeError::Unavailable(_))), "{read:?}");
+}
