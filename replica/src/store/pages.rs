@@ -16,6 +16,8 @@ pub(super) struct PagePool {
     /// Meta slots with nothing but free pages.
     empty: BTreeSet<u64>,
     free: u64,
+    /// The slots that the running checkpoint fills before any other, last first.
+    preferred: Vec<u64>,
 }
 
 impl PagePool {
@@ -43,10 +45,25 @@ impl PagePool {
         self.free += SLOT_PAGES;
     }
 
-    /// Allocates the lowest free page. This packs metadata into low slots, so that others become
-    /// empty.
+    /// Returns the number of free pages in empty slots.
+    pub(super) fn free_in_empty_slots(&self) -> u64 {
+        self.empty.len() as u64 * SLOT_PAGES
+    }
+
+    /// Sets whether [`Self::take`] starts with the emptiest slots, whose pages need the fewest writes.
+    pub(super) fn prefer_runs(&mut self, prefers: bool) {
+        self.preferred.clear();
+        if prefers {
+            self.preferred.extend(&self.open);
+            self.preferred.sort_unstable_by_key(|slot| (self.slots[slot].count_ones(), !slot));
+        }
+    }
+
+    /// Allocates a page of the preferred slots, or else the lowest free one. That packs metadata into
+    /// low slots, so that others become empty.
     pub(super) fn take(&mut self) -> Option<u64> {
-        let slot = *self.open.first()?;
+        while self.preferred.pop_if(|slot| !self.open.contains(slot)).is_some() {}
+        let slot = *self.preferred.last().or(self.open.first())?;
         let Some(mask) = self.slots.get(&slot) else { unreachable!("open slots exist") };
         let page = slot * SLOT_PAGES + u64::from(mask.trailing_zeros());
         let taken = self.claim(page);

@@ -14,6 +14,11 @@ use holdfast_types::{
 };
 use holdfast_wire::ENCRYPTED_DISCARD_SLOTS_MAX;
 
+/// A checkpoint of at least this many pages writes them in runs.
+const RUNS_FROM_PAGES: u64 = 128;
+/// It takes further slots for that only while this many remain free for data.
+const RUNS_SPARE_SLOTS: u64 = 1024;
+
 /// Free pages that a checkpoint may need beyond those counted as dirty: upper
 /// levels, and the slot-state pages that describe the slots it takes.
 const PAGES_SLACK: u64 = 64;
@@ -326,7 +331,24 @@ impl SlotStore {
             self.slots.set(slot, SlotState::Meta);
             self.pages.add_slot(slot.0);
         }
+        self.reserve_page_runs();
         true
+    }
+
+    /// Gives a large checkpoint empty slots, because each scattered page takes a request of its own.
+    /// The free pages stay within twice the used ones, and only a disk with room to spare gets any.
+    fn reserve_page_runs(&mut self) {
+        let is_worth_it = self.pages_to_write() >= RUNS_FROM_PAGES && !self.compaction.is_running();
+        while is_worth_it
+            && self.pages.free_in_empty_slots() < self.pages_to_write()
+            && self.pages.free() < 2 * self.pages.used()
+            && self.can_exchange(self.growth.reserved_slots + RUNS_SPARE_SLOTS)
+            && let Some(run) = self.slots.find_run(1)
+        {
+            self.slots.set(run.start, SlotState::Meta);
+            self.pages.add_slot(run.start.0);
+        }
+        self.pages.prefer_runs(is_worth_it);
     }
 
     /// Pages that are to be written now, an upper bound.
