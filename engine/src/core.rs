@@ -21,7 +21,8 @@
 //!
 //! A read (`read`) goes to the nearest member that holds every committed record, and only while
 //! leases (`lease`) guarantee that no other engine is serving. If it finds a corrupt copy of a
-//! block, `repair` rewrites it. If the member is late, `hedge` asks another one too.
+//! block, `repair` rewrites it. If the member is late, `hedge` asks another one too. `drive` holds
+//! what each member reports about its drive.
 //!
 //! `fencing` and `recovery` take the engine from a newly granted epoch to serving. `catchup`
 //! resynchronizes members that fell behind, and `convergence` slows writes down for those that do
@@ -43,6 +44,7 @@ mod convergence;
 mod credits;
 mod dispatch;
 mod drift;
+mod drive;
 mod edge;
 mod encrypted;
 mod epoch_history;

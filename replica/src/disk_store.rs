@@ -29,7 +29,7 @@ mod meta;
 mod read;
 mod rebuild;
 mod replay;
-mod sharing;
+mod scheduler;
 mod snapshot;
 mod state;
 mod token;
@@ -45,7 +45,7 @@ pub use calls::earmarks::ClaimBalance;
 pub use calls::usage::{DiskSpace, LogSpace, MapCacheUsage, ReplicaLayers, Shortage};
 pub use control::replica_label::REPLICA_LABEL_BYTES_MAX;
 pub use meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, META_VERSION, MetaOp};
-pub(crate) use sharing::DriveLoads;
+pub(crate) use scheduler::DriveLoads;
 pub use state::earmarks::{ClaimPurpose, REVERT_MARKER_VERSION};
 pub(crate) use state::log::history_matches;
 
@@ -80,7 +80,7 @@ pub struct DiskStore {
     readers: ClientQueries,
     peers: PeerTasks,
     snapshots: snapshot::tasks::SnapshotTasks,
-    sharing: sharing::DiskSharing,
+    scheduler: scheduler::DriveScheduler,
     clock: TickClock,
     health: DiskStoreHealth,
     out: OutputQueues,

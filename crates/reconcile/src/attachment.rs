@@ -99,6 +99,7 @@ impl DesiredAttachment {
             qos: QosConfig {
                 qos: volume.settings.qos,
                 reports_to_peers: catalogue.feature_level() >= FeatureLevel::V5,
+                peers_report_drives: catalogue.feature_level() >= FeatureLevel::V9,
             },
             read_zones: read_zones(volume, volume.copies().map(|it| it.node), catalogue, me),
             stripes: volume.stripes().map(desired).collect(),

@@ -31,6 +31,8 @@ counts! {
     throttled_turns,
     /// Disk share updates that limited a volume's queue depth.
     shares_limited,
+    /// Reads that overflowed from a capped disk.
+    reads_overflowed,
     /// Power cuts.
     cuts,
     /// Power cuts while a log was being recovered.

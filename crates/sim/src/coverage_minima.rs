@@ -25,6 +25,7 @@ pub const fn of(scenario: Scenario) -> &'static [(&'static str, u64)] {
         Scenario::Nvme => NVME,
         Scenario::Stripes => STRIPES,
         Scenario::Calm => CALM,
+        Scenario::Capped => CAPPED,
         Scenario::Divided => DIVIDED,
     }
 }
@@ -236,6 +237,8 @@ const STRIPES: &[(&str, u64)] = &[
 
 const CALM: &[(&str, u64)] =
     &[("simulated_ms", 100_000_000), ("scrubs", 1_500), ("operations", 100_000)];
+
+const CAPPED: &[(&str, u64)] = &[("operations", 10_000_000), ("reads_overflowed", 1_000_000)];
 
 const NVME: &[(&str, u64)] = &[
     ("writes_acked", 100_000),

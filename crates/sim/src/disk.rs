@@ -8,6 +8,7 @@
 //! [`SimDisk::power_cut`]. Nothing here depends on anything but the seed and
 //! the operations.
 
+mod caps;
 mod change;
 mod completion;
 mod device;
@@ -18,6 +19,7 @@ mod stray_writes;
 #[cfg(test)]
 mod tests;
 
+pub use caps::Cap;
 pub use faults::Faults;
 pub use image::{PAGE_BYTES, SECTOR_BYTES};
 pub use power::PowerCutMode;
@@ -74,6 +76,8 @@ pub struct SimDisk {
     trace: Trace,
     options: DiskOptions,
     faults: Faults,
+    /// The limit on the rate of requests, if there is one. It outlasts restarts.
+    pub cap: Option<Cap>,
     /// When the faults end, or `None` if they are permanent.
     faults_until_ns: Option<u64>,
     /// When a read has last got an injected error.
@@ -189,6 +193,7 @@ impl SimDisk {
             trace,
             options,
             faults: Faults::NONE,
+            cap: None,
             faults_until_ns: None,
             read_failed_ns: None,
             taken_bytes: 0,
@@ -213,7 +218,7 @@ impl SimDisk {
         if self.faults_until_ns.is_some() {
             (disk.faults, disk.faults_until_ns) = (self.faults, self.faults_until_ns);
         }
-        disk.taken_bytes = self.taken_bytes;
+        (disk.taken_bytes, disk.cap) = (self.taken_bytes, self.cap);
         (disk.armed, disk.diverted) = (self.armed, self.diverted.clone());
         disk
     }
@@ -395,7 +400,8 @@ impl SimDisk {
             true => self.rng.within(STRAGGLER_NS),
             false => self.rng.within(LATENCY_NS),
         };
-        let due_ns = self.now_ns + takes_ns * u64::from(self.faults().slowness.max(1));
+        let start_ns = self.cap.as_mut().map_or(self.now_ns, |cap| cap.admit(self.now_ns, len));
+        let due_ns = start_ns + takes_ns * u64::from(self.faults().slowness.max(1));
         let durable = matches!(kind, Kind::Write { durable: true, .. });
         self.trace.note(
             &[1, token.0, file as u64, offset, len, u64::from(durable), due_ns],

@@ -23,7 +23,7 @@ const fn seeds_max(scenario: Scenario) -> u64 {
         Scenario::Epochs => 1000,
         Scenario::Cluster | Scenario::FullDisks | Scenario::Divided => 400,
         Scenario::Replica | Scenario::Forgery | Scenario::Nvme => 200,
-        Scenario::Scrubs | Scenario::Stripes | Scenario::Calm => 40,
+        Scenario::Scrubs | Scenario::Stripes | Scenario::Calm | Scenario::Capped => 40,
         Scenario::EveryCut => 20,
     }
 }

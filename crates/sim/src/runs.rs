@@ -41,6 +41,8 @@ pub enum Scenario {
     Calm,
     /// A cluster with divided drives, whose reads overflow.
     Divided,
+    /// A cluster whose many volumes overload its capped disks.
+    Capped,
 }
 
 /// Turns of an [`Scenario::EveryCut`] workload.
@@ -50,7 +52,7 @@ pub const EVERY_CUT_TEARS: u64 = 2;
 
 impl Scenario {
     /// Every scenario.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Replica,
         Self::EveryCut,
         Self::Epochs,
@@ -62,6 +64,7 @@ impl Scenario {
         Self::Stripes,
         Self::Calm,
         Self::Divided,
+        Self::Capped,
     ];
 
     /// Runs one seed.
@@ -84,6 +87,7 @@ impl Scenario {
             Self::Nvme => scenario::nvme::plan(trim),
             Self::Stripes => scenario::stripes::plan(trim),
             Self::Calm => scenario::cluster::calm::plan(trim),
+            Self::Capped => scenario::cluster::capped::plan(trim),
             Self::EveryCut => Plan {
                 steps: trim.steps_of(EVERY_CUT_TURNS * EVERY_CUT_TEARS, "a cut"),
                 until: EVERY_CUT_TURNS,
@@ -110,6 +114,7 @@ impl Scenario {
             Self::Nvme => scenario::nvme::run_seed(seed, trim, trace),
             Self::Stripes => scenario::stripes::run_seed(seed, trim, &trace),
             Self::Calm => scenario::cluster::calm::run_seed(seed, trim, trace),
+            Self::Capped => scenario::cluster::capped::run_seed(seed, trim, trace),
             Self::EveryCut => {
                 let size = (EVERY_CUT_TURNS, EVERY_CUT_TEARS);
                 scenario::replica::enumerate(seed, size, trim, trace)
@@ -132,6 +137,7 @@ impl fmt::Display for Scenario {
             Self::Stripes => "stripes",
             Self::Calm => "calm",
             Self::Divided => "divided",
+            Self::Capped => "capped",
         })
     }
 }

@@ -66,6 +66,7 @@ scenarios! {
     a_write_from_a_lost_nvme_controller_never_lands_after_its_retry: Nvme, 100;
     snapshots_and_the_shipped_log_of_a_striped_volume_are_cuts: Stripes, 200;
     a_cluster_without_faults_repairs_nothing: Calm, 60;
+    more_load_on_capped_disks_lowers_no_rate_and_blames_no_disk: Capped, 20;
 }
 
 /// In this seed, log damage undoes a replica's deletion, and a new replica of the volume is then

@@ -167,6 +167,8 @@ pub struct RecoveredEntry<'a> {
     pub id: EntryId,
     /// The position of the entry's frame.
     pub frame: Position,
+    /// The point from which a recovery would read that frame first.
+    pub start: crate::RecoveryStart,
     /// The position of the entry's payload. [`crate::Ring::offset`] converts it to a file offset.
     pub payload_at: Position,
     /// Payload length in bytes, or 0 if there is no payload.

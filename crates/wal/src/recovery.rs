@@ -313,7 +313,8 @@ fn each_entry(
     crcs: &mut Vec<u32>,
     mut visit: impl FnMut(&RecoveredEntry<'_>) -> Result<bool, DiskError>,
 ) -> Result<bool, DiskError> {
-    let position = frame.header.position;
+    let Header { position, mark, incarnation, previous: chain, .. } = frame.header;
+    let start = RecoveryStart { position, mark, incarnation, chain };
     let mut id = last;
     for (payload_at, entry) in frame::entries(&frame.header, position, frame.bytes) {
         id = id.next();
@@ -322,6 +323,7 @@ fn each_entry(
         let proceed = visit(&RecoveredEntry {
             id,
             frame: position,
+            start,
             payload_at,
             payload_bytes: u32::from(entry.payload_blocks) * BLOCK as u32,
             meta: entry.meta,

@@ -41,6 +41,8 @@ pub struct Wal {
     flushes: bool,
     /// Whether small entries are batched because the caller has other writes in flight.
     yields: bool,
+    /// Whether small entries are batched because the disk is at its cap on requests.
+    saves_requests: bool,
 
     /// Where the next frame goes.
     head: Position,
@@ -127,6 +129,7 @@ impl Wal {
             window: WINDOW_DEFAULT,
             flushes: false,
             yields: false,
+            saves_requests: false,
             head: at.head,
             chain: at.chain,
             incarnation: at.incarnation,
@@ -174,6 +177,12 @@ impl Wal {
     /// frame were in flight. This has no effect unless the log [is flushing](Self::is_flushing).
     pub fn set_yielding(&mut self, yields: bool) {
         self.yields = yields;
+    }
+
+    /// Sets whether small entries wait for the frame in flight on a disk without flushes too. That
+    /// adds latency, and leaves more of a capped disk's requests for other work.
+    pub fn set_saving_requests(&mut self, saves_requests: bool) {
+        self.saves_requests = saves_requests;
     }
 
     /// Queues an entry, which a later [`Self::flush`] writes.
@@ -272,8 +281,8 @@ impl Wal {
     /// Whether the waiting entries should be batched until the frames in flight are written. An
     /// external entry is never delayed this way, because that would delay its data too.
     fn should_batch(&self) -> bool {
-        self.flushes
-            && (self.writing > 0 || self.yields)
+        let shares_flush = self.flushes && (self.writing > 0 || self.yields);
+        (shares_flush || self.saves_requests && self.writing > 0)
             && self.waiting_bytes < CONCURRENT_FRAME_BYTES_MIN
             && self.unreleased.back().is_none_or(|external| *external <= self.last_framed)
     }

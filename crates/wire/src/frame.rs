@@ -150,6 +150,10 @@ kinds! {
     Share = 44, FIXED_BODY_MAX, 0;
     /// [`catchup::CatchUpResponse::Opened`] with lists of snapshots and reverts.
     OpenedWithReverts = 54, MAPS_BODY_MAX, 0;
+    /// [`ToReplica::Load`] that asks for a report on the drive.
+    LoadForReport = 31, FIXED_BODY_MAX, 0;
+    /// [`FromReplica::Share`] with a report on the drive.
+    ShareWithReport = 45, FIXED_BODY_MAX, 0;
 }
 
 /// The frame kinds that one side of a connection accepts.
@@ -182,6 +186,7 @@ impl KindSet {
         Kind::EncryptedFence,
         Kind::Stamps,
         Kind::Load,
+        Kind::LoadForReport,
     ]);
     /// The frames that an engine accepts from a replica.
     pub const FROM_REPLICA: Self = Self::of(&[
@@ -195,6 +200,7 @@ impl KindSet {
         Kind::Credits,
         Kind::CaughtUp,
         Kind::Share,
+        Kind::ShareWithReport,
     ]);
     /// The frames that a catch-up source accepts.
     pub const QUESTION: Self = Self::of(&[Kind::Question]);
@@ -320,6 +326,7 @@ impl Frame {
                 ToReplica::Unreserve { .. } => Kind::Unreserve,
                 ToReplica::CatchUp(_) => Kind::CatchUp,
                 ToReplica::Release(_) => Kind::Release,
+                ToReplica::Load(load) if load.wants_report => Kind::LoadForReport,
                 ToReplica::Load(_) => Kind::Load,
             },
             Self::FromReplica(message) => match message {
@@ -331,6 +338,7 @@ impl Frame {
                 FromReplica::StatusDone { .. } => Kind::StatusDone,
                 FromReplica::Reserved { .. } => Kind::Reserved,
                 FromReplica::Credits { .. } => Kind::Credits,
+                FromReplica::Share(share) if share.drive.is_some() => Kind::ShareWithReport,
                 FromReplica::Share(_) => Kind::Share,
                 FromReplica::CaughtUp(..) => Kind::CaughtUp,
             },

@@ -24,8 +24,8 @@
 //! Numbers without a width are u64.
 
 use crate::{
-    Ack, Append, BlockAuths, BlockCrcs, Fence, FromReplica, ReadSegments, Record, StreamSession,
-    StreamTag, ToReplica,
+    Ack, Append, BlockAuths, BlockCrcs, ClientLoad, DiskShare, Fence, FromReplica, ReadSegments,
+    Record, StreamSession, StreamTag, ToReplica,
     body::{BLOCKS_MAX, BodyError, BodyReader, BodyWriter as _},
     catchup::{CatchUpResponse, SlotCopy, SourceState},
     frame::{Frame, Kind},
@@ -191,7 +191,10 @@ fn put_from_replica(message: &FromReplica, into: &mut Vec<u8>, payload: impl FnM
             into.number(*wal_bytes);
         }
         FromReplica::CaughtUp(session, result) => serde(&(session, result), into),
-        FromReplica::Share(share) => serde(share, into),
+        FromReplica::Share(share) => match share.drive {
+            Some(drive) => serde(&(share, drive), into),
+            None => serde(share, into),
+        },
     }
 }
 
@@ -251,7 +254,15 @@ pub(crate) fn take(
         }
         Kind::Truncate => return Ok(Frame::ToReplica(ToReplica::Truncate(value(body)?))),
         Kind::CatchUp => return Ok(Frame::ToReplica(ToReplica::CatchUp(value(body)?))),
-        Kind::Load => return Ok(Frame::ToReplica(ToReplica::Load(value(body)?))),
+        Kind::Load | Kind::LoadForReport => {
+            let load = ClientLoad { wants_report: kind == Kind::LoadForReport, ..value(body)? };
+            return Ok(Frame::ToReplica(ToReplica::Load(load)));
+        }
+        Kind::ShareWithReport => {
+            let (share, drive) = value(body)?;
+            let share = DiskShare { drive: Some(drive), ..share };
+            return Ok(Frame::FromReplica(FromReplica::Share(share)));
+        }
         Kind::Share => return Ok(Frame::FromReplica(FromReplica::Share(value(body)?))),
         Kind::Promised => return Ok(Frame::FromReplica(FromReplica::Promised(value(body)?))),
         Kind::Truncated => return Ok(Frame::FromReplica(FromReplica::Truncated(value(body)?))),

@@ -1,5 +1,6 @@
 //! How volumes share a disk: an engine reports its load, and the replica answers with the volume's
 //! share (ADR 0062). Both need feature level 5. They affect only speed, so any value is valid.
+//! From feature level 9, the answer also reports on the drive (ADR 0136).
 //!
 //! A *depth* is the cost of the requests in flight, in hundredths of a small request.
 
@@ -7,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// The depth of one small request.
 pub const REQUEST_DEPTH: u32 = 100;
+/// Each multiple of this size in a request adds the cost of one small request, or *unit of work*.
+pub const BYTES_PER_REQUEST: usize = 32 << 10;
 
 /// Engine to replica: the volume's recent load on the replica's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +22,9 @@ pub struct ClientLoad {
     pub slowdown_percent: u32,
     /// Whether the engine also reads for a backup.
     pub has_background: bool,
+    /// Whether the answer should have a [`DriveReport`]. On the wire, the frame kind encodes this.
+    #[serde(skip)]
+    pub wants_report: bool,
 }
 
 /// Replica to engine: how much of the disk the volume may use.
@@ -28,4 +34,45 @@ pub struct DiskShare {
     pub depth: Option<u32>,
     /// The limit on background reads, if the disk has clients.
     pub background_bytes_per_s: Option<u64>,
+    /// The state of the drive, if the engine asked for it. It has a frame kind of its own.
+    #[serde(skip)]
+    pub drive: Option<DriveReport>,
+}
+
+/// What a drive says about itself. It covers all volumes, and excludes waits for a CPU.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DriveReport {
+    /// The recent time for a unit of work, or the length of a stall.
+    pub service_us: u32,
+    /// The time that the drive needs for the reads that wait for it.
+    pub read_delay_us: u32,
+    /// The recent part of the time in which records waited because the replica paced them.
+    pub paced_percent: u32,
+    /// The number of volumes that use the drive.
+    pub volumes: u32,
+    /// What the drive has delivered in the last seconds.
+    pub recent: Throughput,
+    /// The most that it has delivered in the last minutes.
+    pub peak: Throughput,
+}
+
+/// A rate of disk operations. A drive may be limited by either of the two figures.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Throughput {
+    /// Operations per second.
+    pub requests_per_s: u64,
+    /// Bytes per second, of reads and writes together.
+    pub bytes_per_s: u64,
+}
+
+impl Throughput {
+    /// Returns whether both figures are below `percent` of those of `other`. A saturated drive
+    /// reaches one of its limits, so it is never far below an equal drive in both.
+    #[must_use]
+    pub fn is_below(self, percent: u64, other: Self) -> bool {
+        let is_below =
+            |own: u64, other: u64| own.saturating_mul(100) < other.saturating_mul(percent);
+        is_below(self.requests_per_s, other.requests_per_s)
+            && is_below(self.bytes_per_s, other.bytes_per_s)
+    }
 }

@@ -3,7 +3,8 @@
 //! A member that is exactly as fast as the others never gains on a client that saturates them. The
 //! engine therefore compares the member's progress with the log's in *rounds*, and limits the
 //! clients' writes if it gains too little. A member that does not gain even at the lowest limit is
-//! *too slow*. It goes on copying, but clients are no longer limited for it.
+//! *too slow*. It goes on copying, but clients are no longer limited for it. A paced member
+//! (`drive`) is never too slow, because the others will be as slow once their logs have filled.
 
 use super::{LinkState, Log, MemberSet, Members, sets::GROW_LAG_RECORDS};
 use holdfast_types::Lsn;
@@ -44,6 +45,7 @@ struct Sample {
     commit: Lsn,
     /// The cost of the clients' writes so far, in small writes.
     written: u64,
+    is_paced: bool,
 }
 
 /// The state of one member's catch-up, and the write limit that it needs.
@@ -94,6 +96,7 @@ impl Convergence {
     /// Observes a member that lags. Returns whether a round has ended in which it gained.
     fn lags(&mut self, now: Sample, shrink_after: Duration) -> bool {
         self.is_too_slow |= !now.is_streaming && Some(now.at) < self.probation_until;
+        self.is_too_slow &= !now.is_paced;
         self.seen = Some(now.at);
         let Some(start) = self.round else {
             (self.round, self.is_first_pass) = (Some(now), !now.is_streaming);
@@ -114,9 +117,11 @@ impl Convergence {
         let speed = now.position.get().saturating_sub(start.position.get()) as f64 / logged as f64;
         let rate = (now.written - start.written) as f64 / elapsed.as_secs_f64().max(f64::EPSILON);
         self.peak_rate = self.peak_rate.max(rate);
-        let lowest = (self.peak_rate * RATE_FRACTION_MIN).max(RATE_MIN);
+        let kept_rate = if now.is_paced { 0.0 } else { self.peak_rate * RATE_FRACTION_MIN };
+        let lowest = kept_rate.max(RATE_MIN);
         let backlog = now.commit.get().saturating_sub(now.position.get());
-        if self.limit.is_none() || speed >= SPEED_MIN && backlog < self.backlog_min {
+        if self.limit.is_none() || now.is_paced || speed >= SPEED_MIN && backlog < self.backlog_min
+        {
             (self.failing_since, self.backlog_min) = (None, backlog);
         } else {
             let since = *self.failing_since.get_or_insert(start.at);
@@ -160,7 +165,8 @@ impl Members {
                 LinkState::Streaming | LinkState::Behind
                     if member.refused.is_none() && !member.suspect =>
                 {
-                    let sample = Sample { at, is_streaming, position, commit, written };
+                    let is_paced = member.lag_tracker.is_paced;
+                    let sample = Sample { at, is_streaming, position, commit, written, is_paced };
                     if state.lags(sample, shrink_after) {
                         member.lag_tracker.gained();
                     }

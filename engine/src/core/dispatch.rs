@@ -100,6 +100,9 @@ impl EngineCore {
             EngineEvent::Qos(config) => self.requests.throttle.configure(config),
             EngineEvent::LiftThrottle { until } => self.requests.throttle.lift(until),
             EngineEvent::DiskShare { member, share } => {
+                if let Some(report) = share.drive {
+                    self.members.take_drive_report(member, report, &self.time);
+                }
                 self.requests.throttle.set_disk_share(member, share)
             }
         }
@@ -197,6 +200,7 @@ impl EngineCore {
         if self.log.exceeds_share() {
             self.trim();
         }
+        self.members.note_pacing(&self.time);
         self.members.update_slow_flags((now, self.time.boot_ms), gap, self.set.shrink_after());
         if !self.log.all_is_committed() && !self.set.is_changing() {
             self.members.clear_leading_members(self.log.commit(), &self.set, &self.time);

@@ -3,7 +3,7 @@
 //! A voter that is as fast as the others keeps any backlog for as long as clients saturate them, and
 //! writes pause for that backlog when the quorum loses a member. The engine therefore limits writes
 //! for a voter that trails at about the quorum's speed. A slower one is left to `lag`, unless it is
-//! about to take the place of a voter whose node is stopping.
+//! paced, or about to take the place of a voter whose node is stopping.
 
 use super::{EngineCore, MemberId, MemberSet, Members, ReplicaSet};
 use holdfast_types::Lsn;
@@ -37,6 +37,7 @@ struct Sample {
     matched: Lsn,
     commit: Lsn,
     written: u64,
+    is_paced: bool,
 }
 
 /// One voter's backlog, and the write limit that it needs.
@@ -78,6 +79,7 @@ impl Drift {
             limit if !trails => limit.filter(|it| rate >= it * USED_MIN).map(|it| it * RAISE),
             None if rate <= RATE_MIN => None,
             _ if is_urgent() => limit_to(CLIENT_PART_URGENT),
+            _ if now.is_paced => limit_to(CLIENT_PART),
             None if !has_trailed || speed < SPEED_EQUAL || Some(now.at) < self.retry_at => None,
             Some(_) if rate * speed < self.free_rate * SPEED_SICK => {
                 // If the quorum has slowed down as well, the limit was not the cause.
@@ -120,7 +122,8 @@ impl Members {
                 return None;
             }
             let others = staying.without(member.alone);
-            let sample = Sample { at, matched: member.matched, commit, written };
+            let is_paced = member.lag_tracker.is_paced;
+            let sample = Sample { at, matched: member.matched, commit, written, is_paced };
             member.drift.observe(sample, || staying != voters && !set.acknowledges(others));
             member.drift.limit.map(|limit| limit as u64)
         });

@@ -1,16 +1,20 @@
 //! Hedged reads: a late fetch goes to another member too, and the first answer counts (ADR 0106).
 //!
 //! Later fetches avoid the late member. Nothing else follows from lateness, so a wrong suspicion
-//! costs only a network hop. A member that is merely busy is not late, and is left to `overflow`.
+//! costs only a network hop. A member whose queue explains the wait is busy, and is left to `overflow`.
 
 use super::ops::{Fetch, OpId, OpPart};
 use super::overflow::Overflow;
 use super::read::{fetch_of, peek};
-use super::{MEMBERS_MAX, MemberId, MemberSet, ReadHandler, Time, member::MemberProgress};
+use super::{
+    LinkState, MEMBERS_MAX, MemberId, MemberSet, Members, ReadHandler, Time,
+    drive::{ReadQueue, SERVICE_US_MAX},
+    member::MemberProgress,
+};
 
 /// The age at which a fetch is late. A client then waits for at most one more tick and the second
 /// read, which stays below half a second.
-pub(super) const LATE_MS: u64 = 200;
+const LATE_MS: u64 = 200;
 /// A large fetch has this much longer for each MiB, which a cloud disk needs at its cap.
 const LATE_MS_PER_MIB: u64 = 8;
 /// The shortest interval between searches for late fetches, each of which visits all requests.
@@ -25,6 +29,13 @@ const COST_MS: u64 = 1000;
 const COST_BYTES: u64 = 1 << 20;
 /// The budget covers a usual queue depth at once.
 const BUDGET_MS: u64 = 128 * COST_MS;
+/// A queue that moves excuses a longer wait only if no other member is much better.
+const QUEUED_MS_MAX: u64 = 2000;
+/// A queue explains a wait of up to this multiple of its delay, and is much better than another at
+/// the same factor.
+const QUEUE_FACTOR: u64 = 2;
+/// A drive with this delay has no capacity to spare, so all its volumes share one budget.
+const SPARE_DELAY_US: u64 = 50_000;
 
 /// A volume's budget for hedges, and the members that have been late.
 #[derive(Debug, Default)]
@@ -54,14 +65,14 @@ impl Hedges {
     }
 
     /// Chooses the member for a fetch among the `able` ones, if any is prompt. A fetch that would
-    /// queue there may use an avoided member that answers again.
+    /// queue there may use an avoided member that answers again. Also returns whether it overflows.
     #[inline(never)]
     pub(super) fn choose<'a>(
         &self,
         mut able: impl Iterator<Item = &'a MemberProgress> + Clone,
         fetch: &Fetch,
         time: &Time,
-    ) -> Option<&'a MemberProgress> {
+    ) -> Option<(&'a MemberProgress, bool)> {
         let best =
             self.overflow.choose(able.clone().filter(|it| self.is_prompt(it)), fetch, time)?;
         let answering = self.avoided.without(self.silent);
@@ -71,8 +82,9 @@ impl Hedges {
         able.find(|it| {
             answering.contains(it.id)
                 && !it.lag_tracker.is_slow()
-                && self.overflow.may_relieve(it.id, best.id)
+                && self.overflow.may_relieve(it.id, best.0.id)
         })
+        .map(|spare| (spare, true))
         .or(Some(best))
     }
 
@@ -83,7 +95,7 @@ impl Hedges {
         able: impl Iterator<Item = &'a MemberProgress> + Clone,
         fetch: &Fetch,
         time: &Time,
-    ) -> Option<&'a MemberProgress> {
+    ) -> Option<(&'a MemberProgress, bool)> {
         let best = able.clone().map(|it| self.rank(it)).min()?;
         self.overflow.choose(able.filter(|it| self.rank(it) == best), fetch, time)
     }
@@ -111,6 +123,23 @@ impl Hedges {
         }
     }
 
+    /// Returns whether a fetch only waits for its turn at a member, where a hedge would add load and
+    /// gain nothing.
+    fn is_queued(&self, fetch: &Fetch, members: &Members, time: &Time) -> bool {
+        let waited_ms = time.awake_ms - fetch.asked_ms;
+        let measured = |member: &MemberProgress| self.overflow.measured_queue(member.id, time);
+        let others =
+            members.iter().filter(|it| it.is(LinkState::Streaming) && !fetch.on.contains(it.id));
+        let others = others.map(|it| it.drive.reported_queue(time).unwrap_or_else(|| measured(it)));
+        let asked = members.iter().filter(|it| fetch.on.contains(it.id));
+        let queues = asked.flat_map(|it| [it.drive.reported_queue(time), Some(measured(it))]);
+        queues.flatten().any(|queue| {
+            let moves = queue.service_us <= SERVICE_US_MAX && waited_ms < QUEUED_MS_MAX;
+            waited_ms < LATE_MS + QUEUE_FACTOR * queue.longest_ms
+                && (moves || !others.clone().any(|other| is_much_better(other, queue)))
+        })
+    }
+
     fn begin_search(&mut self, time: &Time) {
         self.search_ms = time.awake_ms + SEARCH_EVERY_MS;
         self.repaid_ms = self.repaid_ms.max(time.boot_ms);
@@ -120,6 +149,12 @@ impl Hedges {
             }
         }
     }
+}
+
+/// Returns whether a hedge would gain much at `other`, and not only queue at an equal drive.
+fn is_much_better(other: ReadQueue, queue: ReadQueue) -> bool {
+    other.delay_us * QUEUE_FACTOR < queue.delay_us
+        && (other.delay_us < SPARE_DELAY_US || other.service_us * QUEUE_FACTOR < queue.service_us)
 }
 
 fn is_late(fetch: &Fetch, time: &Time) -> bool {
@@ -153,7 +188,11 @@ impl ReadHandler<'_> {
                 && let Some(fetch) = fetch_of(&mut op.kind, part)
             {
                 fetch.hedge = Some(member);
-                self.requests.hedges.repaid_ms += cost_ms(fetch);
+                let drive = self.members.get(member).and_then(|it| it.drive.fresh(self.time));
+                let busy = drive.filter(|it| u64::from(it.read_delay_us) >= SPARE_DELAY_US);
+                let sharers = busy.map_or(1, |it| u64::from(it.volumes).max(1));
+                self.requests.hedges.repaid_ms += (cost_ms(fetch) * sharers).min(BUDGET_MS);
+                self.requests.stats.hedged();
             }
         }
     }
@@ -166,7 +205,7 @@ impl ReadHandler<'_> {
                 if let Some(fetch) = peek(&op.kind, part)
                     && !fetch.on.is_empty()
                     && is_late(fetch, self.time)
-                    && !hedges.overflow.is_queued(fetch, self.time)
+                    && !hedges.is_queued(fetch, self.members, self.time)
                 {
                     hedges.silent = hedges.silent.union(fetch.on);
                     hedges.avoided = hedges.avoided.union(fetch.on);

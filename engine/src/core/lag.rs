@@ -8,6 +8,9 @@
 //! A member without which there is no quorum, as in a set of two, never trails it. Such a member is
 //! slow once it alone has blocked the commit for `shrink_after`. By the same rule, a member that
 //! is ahead of a blocked commit is not slow, whatever it was before.
+//!
+//! A member that paces its writers on a healthy drive is never late (`drive`). `drift` and
+//! `convergence` slow the clients down for it instead.
 
 use super::{LinkState, MemberId, MemberSet, Members, Quorums, ReplicaSet, Time};
 use holdfast_types::Lsn;
@@ -43,6 +46,8 @@ pub(super) struct LagTracker {
     leads: Option<(Lsn, u64)>,
     /// The boot clock time until which the path to the member is known to fail.
     path_fails_until_ms: Option<u64>,
+    /// Whether the member's own pacing explains its lateness at present.
+    pub(super) is_paced: bool,
     is_slow: bool,
 }
 
@@ -94,7 +99,7 @@ impl LagTracker {
         let long = shrink_after * SLOW_FACTOR;
         if let Some((lsn, since)) = self.awaited {
             let (confirmed, waited) = (matched >= lsn, now.saturating_duration_since(since));
-            let is_late = waited >= shrink_after / LATE_DIVISOR;
+            let is_late = waited >= shrink_after / LATE_DIVISOR && !self.is_paced;
             if is_late {
                 self.last_late = Some(now);
                 self.is_slow |= self.late_for + waited >= long;
@@ -121,6 +126,13 @@ impl Members {
         let Some(now) = now else { return };
         for member in self.iter_mut().filter(|member| member.is(LinkState::Streaming)) {
             member.lag_tracker.committed(member.matched, commit, now);
+        }
+    }
+
+    /// Notes which members are paced, before their lateness is judged.
+    pub(super) fn note_pacing(&mut self, time: &Time) {
+        for member in self.iter_mut() {
+            member.lag_tracker.is_paced = member.drive.is_paced(time);
         }
     }
 
@@ -158,6 +170,10 @@ impl Members {
             && Quorums::new(current.without(behind), None).commits_on(ahead, set.minimum());
         let Some(member) = self.get_mut(id).filter(|_| is_only_obstacle) else { return };
         let tracker = &mut member.lag_tracker;
+        if tracker.is_paced {
+            tracker.blocks = None;
+            return;
+        }
         // The node has already watched a failing path for seconds, so each stripe need not do so again.
         let path_fails = tracker.path_fails_until_ms.is_some_and(|until| time.boot_ms < until);
         let divisor = if path_fails { LATE_DIVISOR } else { 1 };

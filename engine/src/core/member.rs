@@ -1,7 +1,9 @@
 //! The engine's state for one member: its link state, replication progress, credits and retry
 //! timer.
 
-use super::{MemberId, MemberSet, convergence::Convergence, drift::Drift, lag::LagTracker};
+use super::{
+    MemberId, MemberSet, convergence::Convergence, drift::Drift, drive::DriveView, lag::LagTracker,
+};
 use holdfast_types::{Backoff, Lsn};
 use holdfast_wire::{Credits, Promise, Refusal, StreamSession};
 use std::time::{Duration, Instant};
@@ -102,6 +104,7 @@ pub(super) struct MemberProgress {
     pub(super) lag_tracker: LagTracker,
     pub(super) convergence: Convergence,
     pub(super) drift: Drift,
+    pub(super) drive: DriveView,
     /// The time since which the member has not been streaming.
     pub(super) absent_since: Option<Instant>,
     /// The target LSN of a catch-up in progress. The window retains the records after it.
@@ -149,6 +152,7 @@ impl MemberProgress {
             lag_tracker: LagTracker::default(),
             convergence: Convergence::default(),
             drift: Drift::default(),
+            drive: DriveView::default(),
             absent_since: Some(now),
             fetches: None,
             unreached: None,

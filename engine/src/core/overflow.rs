@@ -2,12 +2,14 @@
 //!
 //! A member's expected delay is the work that it owes, times the time that it has recently needed
 //! for a unit of work. The engine measures both only while reads wait, so fast disks cost nothing.
+//! That measurement includes waits for a CPU, so reads leave the node only if its drive reports a queue.
 
 use super::ops::{Fetch, InFlightKind, OpPart, OpTable};
 use super::{
-    EngineCore, LinkState, MEMBERS_MAX, MemberId, MemberSet, Members, Time, hedge::LATE_MS,
-    member::MemberProgress, qos::BYTES_PER_REQUEST, read::peek,
+    EngineCore, LinkState, MEMBERS_MAX, MemberId, MemberSet, Members, Time, drive::ReadQueue,
+    member::MemberProgress, read::peek,
 };
+use holdfast_wire::BYTES_PER_REQUEST;
 use std::time::Instant;
 
 /// A read overflows only if that saves this much, because a remote read costs CPU on two nodes.
@@ -29,34 +31,12 @@ const DECAY: u64 = 8;
 const SCALE: u64 = 256;
 /// A longer time without any event is a pause of the engine, or makes the member late.
 const STEP_US_MAX: u128 = 200_000;
-/// A fetch that is answered after this long has come through the member's queue, not from a cache.
-const QUEUED_MS: u64 = LATE_MS / 4;
-/// A queue moves if it needs at most this long for a unit of work. A slower disk counts as sick.
-const UNIT_MS_MAX: u64 = 5;
-/// The same for a fetch of any size.
-const FETCH_MS_MAX: u64 = LATE_MS / 2;
+/// A member that has answered no fetch for this long has stalled.
+const STALL_MS: u64 = 200;
 /// A queue of this length is relieved even by a member that has been late.
 const RELIEF_MS: u64 = 4;
-/// No queue excuses a longer wait.
-const QUEUED_MS_MAX: u64 = 2000;
-
-/// The progress of a member's queue, on the awake clock.
-#[derive(Clone, Copy, Debug, Default)]
-struct QueueHead {
-    /// When the last fetch that came through the queue was sent.
-    asked_ms: u64,
-    /// The time until which the answers so far show that the queue moves.
-    moves_until_ms: u64,
-}
-
-impl QueueHead {
-    #[cold]
-    fn answered(&mut self, fetch: &Fetch, now_ms: u64) {
-        let earned_ms = (work(fetch) * UNIT_MS_MAX).min(FETCH_MS_MAX);
-        self.asked_ms = fetch.asked_ms;
-        self.moves_until_ms = (self.moves_until_ms.max(now_ms) + earned_ms).min(now_ms + LATE_MS);
-    }
-}
+/// A drive whose reads wait for less than this is not the reason why the engine's reads do.
+const DRIVE_DELAY_US_MIN: u64 = OVERFLOW_GAIN_MS * 1000 / 2;
 
 /// What a member owes, and how fast it has been.
 #[derive(Clone, Copy, Debug, Default)]
@@ -105,7 +85,8 @@ pub(super) struct Overflow {
     /// The time up to which the backlogs have been measured, while they are.
     measured: Option<Instant>,
     backlogs: [Backlog; MEMBERS_MAX as usize],
-    heads: [QueueHead; MEMBERS_MAX as usize],
+    /// When each member last answered a fetch that had waited, on the awake clock.
+    answered_ms: [u64; MEMBERS_MAX as usize],
 }
 
 impl EngineCore {
@@ -125,26 +106,32 @@ impl Overflow {
             || first.lag_tracker.trails(time)
     }
 
-    /// Chooses the member for a fetch among the `prompt` ones, which come nearest first.
+    pub(super) fn is_measuring(&self) -> bool {
+        self.measured.is_some()
+    }
+
+    /// Chooses the member for a fetch among the `prompt` ones, which come nearest first. Returns it,
+    /// and whether the fetch overflows to it.
     pub(super) fn choose<'a>(
         &self,
         prompt: impl Iterator<Item = &'a MemberProgress> + Clone,
         fetch: &Fetch,
         time: &Time,
-    ) -> Option<&'a MemberProgress> {
+    ) -> Option<(&'a MemberProgress, bool)> {
         let is_far = |member: &MemberProgress| self.far.contains(member.id);
         // Without a member in this zone, the read crosses a zone in any case.
         let may_cross = self.may_cross == Some(true) || prompt.clone().all(is_far);
         let allowed = prompt.filter(|it| may_cross || !is_far(it));
         let nearest = allowed.clone().min_by_key(|it| (it.lag_tracker.trails(time), is_far(it)))?;
-        if self.backlog(nearest.id).fetches < LIGHT_READ_DEPTH {
-            return Some(nearest);
+        if self.backlog(nearest.id).fetches < LIGHT_READ_DEPTH || waits_for_cpu(nearest, time) {
+            return Some((nearest, false));
         }
         let work = work(fetch);
         let detour_us = self.backlog(nearest.id).head_start_us() + work * TRANSFER_US;
-        allowed.min_by_key(|it| {
+        let best = allowed.min_by_key(|it| {
             self.backlog(it.id).delay_us(work) + if it.id == nearest.id { 0 } else { detour_us }
-        })
+        })?;
+        Some((best, best.id != nearest.id))
     }
 
     /// Returns whether the queue of `busy` is long, and `spare` has room. That
@@ -169,9 +156,7 @@ impl Overflow {
     pub(super) fn answered(&mut self, member: MemberId, fetch: &Fetch, time: &Time) {
         if time.awake_ms >= fetch.asked_ms + OVERFLOW_GAIN_MS {
             self.until_ms = time.boot_ms + MEASURE_MS;
-            if time.awake_ms >= fetch.asked_ms + QUEUED_MS {
-                self.heads[usize::from(member.0)].answered(fetch, time.awake_ms);
-            }
+            self.answered_ms[usize::from(member.0)] = time.awake_ms;
         }
         if self.measured.is_some() {
             self.advance(time);
@@ -182,13 +167,15 @@ impl Overflow {
         }
     }
 
-    /// Returns whether a fetch only waits for its turn in a queue that moves, and has not passed it.
-    pub(super) fn is_queued(&self, fetch: &Fetch, time: &Time) -> bool {
-        time.awake_ms < fetch.asked_ms + QUEUED_MS_MAX
-            && fetch.on.iter().any(|member| {
-                let head = &self.heads[usize::from(member.0)];
-                time.awake_ms < head.moves_until_ms && head.asked_ms < fetch.asked_ms + LATE_MS
-            })
+    /// Describes a member's queue by the engine's own measurement. That includes the network, and is
+    /// all there is without a report.
+    pub(super) fn measured_queue(&self, member: MemberId, time: &Time) -> ReadQueue {
+        let (backlog, answered_ms) =
+            (self.backlog(member), self.answered_ms[usize::from(member.0)]);
+        let has_stalled = backlog.fetches > 0 && time.awake_ms >= answered_ms + STALL_MS;
+        let service_us = if has_stalled { u32::MAX.into() } else { backlog.unit_us() };
+        let delay_us = backlog.delay_us(0);
+        ReadQueue { delay_us, longest_ms: delay_us / 1000, service_us }
     }
 
     /// Starts or ends the measurement, and ages it. The backlogs are counted anew, because a fetch
@@ -237,6 +224,15 @@ impl Overflow {
             }
         }
     }
+}
+
+/// Returns whether a member on this node has a drive that is neither capped nor behind.
+fn waits_for_cpu(member: &MemberProgress, time: &Time) -> bool {
+    member.is_local()
+        && member.drive.fresh(time).is_some_and(|drive| {
+            u64::from(drive.read_delay_us) < DRIVE_DELAY_US_MIN
+                && u64::from(drive.service_us) < CAPPED_UNIT_US
+        })
 }
 
 /// The cost of a fetch, in small requests.

@@ -17,7 +17,7 @@ use super::{
 use bucket::TokenBucket;
 use holdfast_block::{Op, Request, SessionId};
 use holdfast_types::Qos;
-use holdfast_wire::{ClientLoad, DiskShare, REQUEST_DEPTH};
+use holdfast_wire::{BYTES_PER_REQUEST, ClientLoad, DiskShare, REQUEST_DEPTH};
 use limits::Limits;
 use meter::{Direction, LoadMeter};
 use std::time::{Duration, Instant};
@@ -26,9 +26,7 @@ use std::time::{Duration, Instant};
 /// token bucket's longest delay (`DEBT_MAX`), this stays below the 30 s after which SCSI initiators
 /// and guests give up.
 pub const THROTTLE_WAIT_MAX: Duration = Duration::from_secs(20);
-/// Each multiple of this size in a request adds the cost of one small request.
-pub(super) const BYTES_PER_REQUEST: usize = 32 << 10;
-/// The same for a discard. A volume that trims would otherwise count as light, and throttle the others.
+/// Each multiple of this size in a discard adds the cost of one small request. A volume that trims would otherwise count as light, and throttle the others.
 const DISCARDED_BYTES_PER_REQUEST: u64 = 16 << 20;
 /// A longer discard adds no depth, because only a part of it is at the disks at a time.
 const DISCARDED_BYTES_MAX: u64 = 2 << 30;
@@ -46,6 +44,8 @@ pub struct QosConfig {
     pub qos: Qos,
     /// Whether every node accepts load reports. Until then, only local replicas receive them.
     pub reports_to_peers: bool,
+    /// Whether every node can report on its drives. Until then, only local replicas do.
+    pub peers_report_drives: bool,
 }
 
 /// The reason why requests are waiting.
@@ -231,7 +231,7 @@ impl Throttle {
     pub(super) fn report(
         &mut self,
         members: &Members,
-        readers: MemberSet,
+        (readers, reads_wait): (MemberSet, bool),
         now: Instant,
         out: &mut CommandBuffer,
     ) {
@@ -251,8 +251,10 @@ impl Throttle {
                 depth: if reads { sample.depth } else { sample.write_depth },
                 slowdown_percent: sample.slowdown_percent,
                 has_background: has_background && reads,
+                wants_report: member.is_local() || config.peers_report_drives,
             };
-            if load.depth > 0 || load.has_background {
+            // A read that waits needs to know whether another drive would be faster.
+            if load.depth > 0 || load.has_background || reads_wait && load.wants_report {
                 out.push(EngineCommand::Load { member: member.id, load });
             }
         }

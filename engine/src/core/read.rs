@@ -67,9 +67,12 @@ impl ReadHandler<'_> {
             Some(first) if hedges.overflow.has_choice(first, self.time) && !is_status => {
                 hedges.choose(able.clone(), fetch, self.time)
             }
-            first => first,
+            first => first.map(|first| (first, false)),
         };
-        let best = prompt.or_else(|| hedges.last_resort(able, fetch, self.time))?;
+        let (best, overflows) = prompt.or_else(|| hedges.last_resort(able, fetch, self.time))?;
+        if overflows {
+            self.requests.stats.overflowed();
+        }
         fetch.on = fetch.on.union(best.alone);
         fetch.unanswered = fetch.unanswered.union(best.alone);
         fetch.asked_ms = self.time.awake_ms;

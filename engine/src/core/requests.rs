@@ -40,7 +40,13 @@ impl Requests {
     ) {
         if self.throttle.tick(now, self.sessions.waiting(), &mut self.stats) && self.in_flight() > 0
         {
-            self.throttle.report(members, self.hedges.overflow.readers(members), now, out);
+            let overflow = &self.hedges.overflow;
+            self.throttle.report(
+                members,
+                (overflow.readers(members), overflow.is_measuring()),
+                now,
+                out,
+            );
         }
     }
 

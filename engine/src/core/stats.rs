@@ -32,6 +32,10 @@ pub struct VolumeCounters {
     pub limited_ns: u64,
     /// The time in nanoseconds for which requests have waited for the volume's share of a disk.
     pub yielded_ns: u64,
+    /// Reads that were sent to a further replica because they were late.
+    pub hedged_reads: u64,
+    /// Reads that went to another replica because the nearest one was busy.
+    pub overflowed_reads: u64,
 }
 
 #[derive(Debug, Default)]
@@ -104,6 +108,14 @@ impl VolumeStats {
 
     pub(super) fn read_failed(&mut self) {
         self.counters.failed_reads += 1;
+    }
+
+    pub(super) fn hedged(&mut self) {
+        self.counters.hedged_reads += 1;
+    }
+
+    pub(super) fn overflowed(&mut self) {
+        self.counters.overflowed_reads += 1;
     }
 
     /// Counts a forged copy and returns the new total.

@@ -5,6 +5,7 @@ mod attach;
 mod catchup;
 mod convergence;
 mod drift;
+mod drives;
 mod full;
 mod hedge;
 mod history;

@@ -40,6 +40,10 @@ impl ShardIo for RuntimeIo<'_> {
         }
     }
 
+    fn in_flight(&mut self, disk_index: DiskIndex) -> usize {
+        self.devices.get_mut(disk_index).map_or(0, |device| device.disk.in_flight())
+    }
+
     fn free_space(&mut self, disk_index: DiskIndex) -> Option<u64> {
         self.devices.get_mut(disk_index)?.disk.free_space()
     }

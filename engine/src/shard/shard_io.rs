@@ -46,6 +46,9 @@ pub trait ShardIo: ShardObserver {
     /// Sends the messages that streams have buffered.
     fn flush_streams(&mut self) {}
 
+    /// Returns [`holdfast_io::Disk::in_flight`] for the disk at `disk_index`.
+    fn in_flight(&mut self, disk_index: DiskIndex) -> usize;
+
     /// Returns [`holdfast_io::Disk::free_space`] for the disk at `disk_index`.
     fn free_space(&mut self, disk_index: DiskIndex) -> Option<u64>;
 

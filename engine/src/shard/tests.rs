@@ -43,6 +43,9 @@ impl ShardIo for RecordingIo {
     fn dropped(&mut self, _: AttachedVolumeNo, _: MemberId) {}
     fn forged(&mut self, _: StripeId, _: Option<MemberSpec>, _: holdfast_types::BlockNo) {}
     fn repairing(&mut self, _: AttachedVolumeNo, _: BlockNo) {}
+    fn in_flight(&mut self, disk_index: DiskIndex) -> usize {
+        self.disks[disk_index.0].in_flight()
+    }
     fn free_space(&mut self, _: DiskIndex) -> Option<u64> {
         None
     }

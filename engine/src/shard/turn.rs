@@ -121,6 +121,9 @@ impl ShardCore {
 
     fn run_until_quiet(&mut self, now: TurnTime, io: &mut impl ShardIo) -> TurnEnd {
         let mut work = std::mem::take(&mut self.touched);
+        for (disk_index, disk_store) in self.disks.iter_mut() {
+            disk_store.sample_queue(now.boot_ms, || io.in_flight(disk_index));
+        }
         work |= PendingWork::more_if(self.fire_timers(now));
         work |= self.take_arrivals(now, io);
         for _ in 0..ITERATIONS_MAX {

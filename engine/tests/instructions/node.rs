@@ -187,6 +187,10 @@ impl ShardIo for NodeIo {
         panic!("a follower closed its stream: {why}");
     }
 
+    fn in_flight(&mut self, _: DiskIndex) -> usize {
+        0
+    }
+
     fn free_space(&mut self, _: DiskIndex) -> Option<u64> {
         None
     }

@@ -1,5 +1,6 @@
 //! Apply passes, which move committed records from the WAL to their slots.
 
+pub(super) mod backlog;
 pub(crate) mod batch;
 pub(crate) mod carry_forward;
 pub(crate) mod commit_note;

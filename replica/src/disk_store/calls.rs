@@ -5,6 +5,6 @@ mod memory;
 mod open;
 mod queries;
 mod rebuild;
-mod sharing;
+mod scheduler;
 mod snapshots;
 pub(super) mod usage;

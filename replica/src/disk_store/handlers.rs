@@ -96,6 +96,8 @@ impl DiskStore {
             snapshots: &self.snapshots,
             clock: &self.clock,
             health: &self.health,
+            scheduler: &self.scheduler,
+            reads: &self.readers.reads,
         }
     }
 
@@ -177,7 +179,7 @@ impl DiskStore {
             out: &mut self.out,
             replicas: &self.replicas,
             ring: self.journal.wal.ring(),
-            pacer: &mut self.sharing.background,
+            pacer: &mut self.scheduler.background,
             health: &self.health,
         }
     }
@@ -206,7 +208,7 @@ impl DiskStore {
 
     pub(super) fn filler(&mut self) -> FillHandler<'_> {
         FillHandler {
-            pacer: &mut self.sharing.background,
+            pacer: &mut self.scheduler.background,
             fills: &mut self.peers.fills,
             jumps: &mut self.peers.jumps,
             passes: &mut self.peers.passes,

@@ -10,14 +10,15 @@ use crate::disk_store::{
     NewVolume, StoreError,
     control::blank_state,
     meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, MetaOp},
+    state::cut_points::{CutPoint, CutPoints},
     state::record::{LogOp, LogRecord, WalLocation},
 };
-use crate::store::{PhysSlot, SlotStore, Torn, VolumeState};
+use crate::store::{LogInfo, PhysSlot, SlotStore, Torn, VolumeState};
 use holdfast_io::{BufPool, Disk, DiskError, Op, OpResult};
 use holdfast_types::{
     BLOCK_BYTES, Epoch, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, StripeId, block_crc,
 };
-use holdfast_wal::{EntryId, RecoveredEntry, Visitor};
+use holdfast_wal::{EntryId, RecoveredEntry, RingConfig, Visitor};
 use holdfast_wire::{BlockAuths, BlockCrcs};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -59,6 +60,8 @@ pub(crate) struct Replay<'a> {
     /// Fresh slots of records that are no longer in any log.
     held: Vec<(EntryId, PhysSlot)>,
     last_entry: EntryId,
+    config: RingConfig,
+    cut_points: CutPoints,
     /// A description of the first invalid entry.
     fault: Option<String>,
 }
@@ -68,10 +71,11 @@ pub(crate) struct Replayed {
     pub(crate) replicas: Vec<FoundReplica>,
     pub(crate) held: Vec<(EntryId, PhysSlot)>,
     pub(crate) last_entry: EntryId,
+    pub(crate) cut_points: CutPoints,
 }
 
 impl<'a> Replay<'a> {
-    pub(crate) fn new(store: &'a SlotStore, pool: BufPool) -> Self {
+    pub(crate) fn new(store: &'a SlotStore, log: &LogInfo, pool: BufPool) -> Self {
         let replica = |state: &VolumeState| {
             let replica = FoundReplica {
                 state: state.clone(),
@@ -90,6 +94,8 @@ impl<'a> Replay<'a> {
             deleted: HashSet::new(),
             held: Vec::new(),
             last_entry: EntryId::ZERO,
+            config: log.ring.config,
+            cut_points: CutPoints::new(log.ring.config, log.start.position),
             fault: None,
         }
     }
@@ -229,7 +235,12 @@ impl<'a> Replay<'a> {
                 replica.records.split_off(&gap);
             }
         }
-        Ok(Replayed { replicas, held: self.held, last_entry: self.last_entry })
+        Ok(Replayed {
+            replicas,
+            held: self.held,
+            last_entry: self.last_entry,
+            cut_points: self.cut_points,
+        })
     }
 
     /// Whether a record's fresh slots match its block checksums.
@@ -275,7 +286,11 @@ impl Visitor for Replay<'_> {
     }
 
     fn entry(&mut self, entry: &RecoveredEntry<'_>) {
-        self.last_entry = entry.id;
+        let upto = std::mem::replace(&mut self.last_entry, entry.id);
+        if self.cut_points.is_due(entry.frame) {
+            self.cut_points
+                .add(self.config, CutPoint { start: entry.start, upto, entries: upto.0 });
+        }
         if self.fault.is_none()
             && let Err(fault) = self.take(entry)
         {

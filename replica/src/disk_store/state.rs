@@ -6,6 +6,7 @@ pub(crate) mod changes;
 pub(crate) mod clients;
 pub(crate) mod clock;
 pub(crate) mod control_op;
+pub(crate) mod cut_points;
 pub(crate) mod earmarks;
 pub(crate) mod fresh;
 pub(crate) mod health;

@@ -8,6 +8,8 @@ macro_rules! result_of {
 }
 
 mod basics;
+mod capped;
+mod capped_rig;
 mod catchup;
 mod claims;
 mod compaction;

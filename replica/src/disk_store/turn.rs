@@ -24,6 +24,8 @@ const REVIEW_BACKLOG_BYTES: u64 = 256 << 10;
 impl DiskStore {
     /// Handles a completed disk operation.
     pub fn complete(&mut self, mut completion: Completion) {
+        let bytes = bytes_moved(&completion);
+        self.scheduler.meter.completed(bytes, Self::ends_read(&completion));
         if completion.result.is_err() || self.health.full.holds() {
             let (has_failed, now_ms) = (self.health.has_failed(), self.clock.now_ms());
             match self.health.full.hold_unwritten(completion, has_failed, now_ms) {
@@ -40,7 +42,7 @@ impl DiskStore {
                 self.durable_advanced();
             }
             store::TOKEN_OWNER => self.store_completion(completion),
-            TOKEN_OWNER => self.own_completion(completion),
+            TOKEN_OWNER => self.own_completion(completion, bytes),
             owner => unreachable!("unknown completion owner {owner:#x}"),
         }
     }
@@ -77,6 +79,7 @@ impl DiskStore {
         self.peers.jumps.reject_impossible(&self.replicas, &self.health, &mut self.out);
         self.replicas.trim_cache(&self.out.pool);
         self.flush_journal(queue);
+        self.storage.store.limit_page_writes(self.pace().depth_max());
         self.storage.flush(queue);
         self.out.flush(queue);
         self.flush_held(queue);
@@ -140,10 +143,9 @@ impl DiskStore {
     /// applies and checkpoints what remains, regardless of the thresholds.
     pub fn tick(&mut self, now_ms: u64) {
         self.clock.tick(now_ms);
-        self.sharing.is_applying = self.apply_pass.in_flight() > 0;
-        self.sharing.apply_depth =
-            if self.pace().holds_frames() { 0 } else { self.apply_pass.in_flight() as u64 };
-        self.sharing.tick(now_ms, self.clock.clients.is_recent());
+        let (pass, is_pressed) = (self.pace().activity(), self.pace().is_pressed_by_writers());
+        self.scheduler.tick(now_ms, self.clock.clients.is_recent(), pass);
+        self.apply_pass.backlog.tick(is_pressed);
         if let Some(throttle) = &mut self.apply_pass.throttle {
             throttle.tick(self.journal.wal_queue.is_paced());
         }
@@ -161,8 +163,9 @@ impl DiskStore {
         self.share_failure();
     }
 
-    fn own_completion(&mut self, Completion { token, result, .. }: Completion) {
+    fn own_completion(&mut self, Completion { token, result, .. }: Completion, bytes: usize) {
         let (kind, number, part) = parts_of(token);
+        self.apply_pass.backlog.count_io(kind, bytes);
         let taken = match kind {
             IoPurpose::Read => return self.reader().read_done(number, part, result),
             IoPurpose::Copy => return self.copier().copy_read(number, part, result),
@@ -289,8 +292,11 @@ impl DiskStore {
         }
         let yields = self.pace().holds_frames();
         self.journal.wal.set_yielding(yields);
+        let lacks_requests = self.pace().lacks_requests();
+        self.journal.wal.set_saving_requests(lacks_requests);
         self.journal.wal_queue.flush(&mut self.journal.wal, &mut self.replicas, queue);
         self.journal.fresh.start(Some(self.journal.wal_queue.framed_upto()), &mut self.out);
+        self.journal.add_cut_point();
     }
 
     /// Processes the entries that have become durable.
@@ -369,8 +375,9 @@ impl DiskStore {
         self.journal.adopt_next_limit();
         if !self.health.is_damaged() {
             if self.pace().is_apply_pass_wanted() {
+                let needs_whole_log = self.pace().needs_whole_log();
                 self.controls.resets.cut();
-                self.cutter().cut_here();
+                self.cutter().cut(needs_whole_log);
             }
         } else if self.controls.resets.is_empty() {
             self.checkpointer().begin_damaged();
@@ -391,7 +398,7 @@ impl DiskStore {
 
     /// Starts applying more slots of the current batch, and ends the batch when all are done.
     fn apply_more(&mut self) {
-        let at_a_time = self.pace().apply_at_a_time().min(self.sharing.apply_depth_max());
+        let at_a_time = self.pace().apply_at_a_time();
         self.apply_pass.note_start(self.journal.wal.durable());
         if let Err(error) = self.applier().apply_more(at_a_time) {
             return self.fail(error);
@@ -446,7 +453,8 @@ impl DiskStore {
                 &mut self.out,
             );
         }
-        self.cutter().recycle();
+        let now_ms = self.clock.now_ms();
+        self.cutter().recycle(now_ms);
         self.reserver().retry_reserves(true);
         self.filler().turn_fills(true);
         self.filler().turn_passes();
@@ -480,5 +488,14 @@ impl DiskStore {
         self.controls.resets.refuse_all(&error, &mut self.out);
         self.replicas.refuse_streams(&mut self.out);
         self.reserver().retry_reserves(false);
+    }
+}
+
+#[inline]
+fn bytes_moved(completion: &Completion) -> usize {
+    match &completion.result {
+        Ok(OpResult::Read(buf)) => buf.len(),
+        Ok(OpResult::Written(bufs)) => bufs.iter().map(|buf| buf.len()).sum(),
+        Ok(OpResult::Done | OpResult::Ignored) | Err(_) => 0,
     }
 }

@@ -56,6 +56,9 @@ pub(super) struct Checkpoint {
     pub(super) pages_to_write: u64,
     pages_at_start: u64,
     pages_in_flight: u64,
+    /// The writes of those pages, and the limit on their number.
+    writes_in_flight: usize,
+    writes_max: usize,
     /// Pages to release when the checkpoint completes.
     pub(super) freed_pages: Vec<u64>,
     /// Slots to release when the checkpoint completes.
@@ -180,11 +183,20 @@ impl SlotStore {
             pages_to_write: self.pages_to_write(),
             pages_at_start: self.pages_to_write(),
             pages_in_flight: 0,
+            writes_in_flight: 0,
+            writes_max: usize::MAX,
             freed_pages: replace(&mut self.freed_pages, take(&mut self.lists.freed_pages)),
             deferred: replace(&mut self.deferred, take(&mut self.lists.deferred)),
             deferred_blocks: take(&mut self.deferred_blocks),
             annex: None,
         });
+    }
+
+    /// Limits the page writes that the running checkpoint keeps in flight.
+    pub(crate) fn limit_page_writes(&mut self, writes_max: usize) {
+        if let Some(running) = &mut self.checkpoint {
+            running.writes_max = writes_max;
+        }
     }
 
     /// Returns the fraction of the running checkpoint's pages that are written, or 1 if none runs.
@@ -249,13 +261,17 @@ impl SlotStore {
     fn write_pages(&mut self, running: &mut Checkpoint, queue: &mut IoQueue) {
         while running.cursor != CheckpointCursor::End
             && running.pages_in_flight + BATCH_PAGES <= PAGES_IN_FLIGHT_MAX
+            && running.writes_in_flight < running.writes_max
         {
             let mut batch = self.pool.alloc(BATCH_PAGES as usize * PAGE_BYTES);
             let mut page_numbers = take(&mut self.lists.page_numbers);
             for page in batch.chunks_exact_mut(PAGE_BYTES) {
-                match self.make_page(running, page) {
-                    Some(location) => page_numbers.push(location),
-                    None => break,
+                let Some(location) = self.make_page(running, page) else { break };
+                let starts_run = page_numbers.last().is_none_or(|last| last + 1 != location);
+                running.writes_in_flight += usize::from(starts_run);
+                page_numbers.push(location);
+                if running.writes_in_flight > running.writes_max {
+                    break;
                 }
             }
             running.pages_in_flight += page_numbers.len() as u64;
@@ -416,6 +432,7 @@ impl SlotStore {
     pub(super) fn pages_written(&mut self, count: u64) {
         if let Some(running) = &mut self.checkpoint {
             running.pages_in_flight -= count;
+            running.writes_in_flight -= 1;
         }
     }
 

@@ -81,7 +81,7 @@ def main(path, volume, writes, written_bytes):
     # docs/monitoring.md states this limit on the series of an engine with one replica.
     of_cluster = ("holdfast_volume_health", "holdfast_volume_used_bytes", "holdfast_volume_unavailable")
     mine = [key for key in series if ("volume", volume) in key[1] and key[0] not in of_cluster]
-    assert len(mine) <= 72, len(mine)
+    assert len(mine) <= 74, len(mine)
 
 
 main(sys.argv[1], sys.argv[2], int(sys.argv[3]), int(sys.argv[4]))

@@ -112,7 +112,8 @@ fn add_stripe(volume: &mut VolumeStatus<VolumeId>, stripe: VolumeStatus) {
     add(&mut volume.commit_lsn, commit_lsn);
     volume.members.append(&mut members);
     volume.counters = combined!(VolumeCounters, volume.counters, counters;
-        sum: reads read_bytes writes write_bytes discards flushes errors failed_reads forged_blocks;
+        sum: reads read_bytes writes write_bytes discards flushes errors failed_reads forged_blocks
+            hedged_reads overflowed_reads;
         // The stripes wait at the same time.
         max: limited_ns yielded_ns);
     let (sum, Latencies { reads, writes, flushes }) = (&mut volume.latencies, latencies);

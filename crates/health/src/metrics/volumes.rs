@@ -68,6 +68,14 @@ impl MetricSources {
         engines.sparse("holdfast_volume_forged_blocks_total", Counter, help, |it| {
             shown(it.volume, it.counters.forged_blocks)
         });
+        let help = "Reads that were sent to a further replica because they were late.";
+        engines.sparse("holdfast_volume_hedged_reads_total", Counter, help, |it| {
+            shown(it.volume, it.counters.hedged_reads)
+        });
+        let help = "Reads that went to another replica because the nearest one was busy.";
+        engines.sparse("holdfast_volume_overflowed_reads_total", Counter, help, |it| {
+            shown(it.volume, it.counters.overflowed_reads)
+        });
         let help = "In-flight requests to a volume.";
         engines.sparse("holdfast_volume_requests_in_flight", Gauge, help, |it| {
             shown(it.volume, it.in_flight as u64)

@@ -22,10 +22,11 @@
 //! - `scrub` compares replicas, and `bit_rot` corrupts them.
 //! - `snapshots` and `clones` are operator workloads, which `snapshot_checks` verifies.
 //! - `checker` checks the invariants during a run, and `quiescence` checks its end.
-//! - [`calm`] runs a cluster without faults.
+//! - [`calm`] runs a cluster without faults, and [`capped`] overloads its disks.
 
 mod bit_rot;
 pub mod calm;
+pub mod capped;
 mod checker;
 mod client;
 mod clones;

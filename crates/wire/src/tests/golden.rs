@@ -89,4 +89,6 @@ Slots 05858f8c
 Load a533c7c0
 Share df9a6905
 OpenedWithReverts 161fd39d
+LoadForReport 59ee9d7a
+ShareWithReport cd2c0ab7
 ";

@@ -221,12 +221,28 @@ pub(super) fn samples() -> Vec<Frame> {
     ];
     all.extend(answers.map(Frame::Answer));
     all.extend(encrypted(fence));
-    let load =
-        ClientLoad { weight: 300, depth: 12_800, slowdown_percent: 140, has_background: true };
-    let share = DiskShare { depth: Some(800), background_bytes_per_s: Some(16 << 20) };
+    let load = ClientLoad {
+        weight: 300,
+        depth: 12_800,
+        slowdown_percent: 140,
+        has_background: true,
+        wants_report: false,
+    };
+    let share = DiskShare { depth: Some(800), background_bytes_per_s: Some(16 << 20), drive: None };
     all.push(Frame::ToReplica(ToReplica::Load(load)));
     all.push(Frame::FromReplica(FromReplica::Share(share)));
     all.push(Frame::Answer(CatchUpResponse::Opened(with_reverts)));
+    let most = Throughput { requests_per_s: u64::MAX, bytes_per_s: u64::MAX };
+    let drive = DriveReport {
+        service_us: 333,
+        read_delay_us: 21_000,
+        paced_percent: 80,
+        volumes: 8,
+        recent: Throughput { requests_per_s: 3000, bytes_per_s: 125_000_000 },
+        peak: most,
+    };
+    all.push(Frame::ToReplica(ToReplica::Load(ClientLoad { wants_report: true, ..load })));
+    all.push(Frame::FromReplica(FromReplica::Share(DiskShare { drive: Some(drive), ..share })));
     all
 }
 

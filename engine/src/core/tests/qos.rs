@@ -31,7 +31,11 @@ struct Client {
 impl Client {
     fn new(qos: Qos, depth: usize, len: u32) -> Self {
         let mut rig = TestEngine::serving(3);
-        rig.core.handle(EngineEvent::Qos(QosConfig { qos, reports_to_peers: true }));
+        rig.core.handle(EngineEvent::Qos(QosConfig {
+            qos,
+            reports_to_peers: true,
+            ..QosConfig::default()
+        }));
         rig.tick(Duration::ZERO);
         let (share, reports) = Default::default();
         Self { rig, session: 1, depth, len, latency: MS, share, reports, deepest: 0 }
@@ -175,7 +179,7 @@ fn background_reads_follow_the_disks_rate_and_not_the_volumes_limits() {
 fn peers_of_an_older_release_get_no_reports() {
     let mut rig = TestEngine::serving(3);
     for (tag, reports_to_peers, expected) in [(1, false, 1), (2, true, 3)] {
-        rig.core.handle(EngineEvent::Qos(QosConfig { qos: Qos::default(), reports_to_peers }));
+        rig.core.handle(EngineEvent::Qos(QosConfig { reports_to_peers, ..QosConfig::default() }));
         rig.tick(MS);
         rig.write(tag, tag * 4096, 4096, 1);
         rig.tick(50 * MS);

@@ -12,7 +12,7 @@ use crate::disk_store::{
         index::PREFETCHED,
         log::{LogTransition, ReplicaLog},
         record::LogOp,
-        replica::{ReplicaNo, is_logged_upto},
+        replica::{Reach, ReplicaNo},
         replicas::ReplicaTable,
         storage::Storage,
     },
@@ -22,7 +22,6 @@ use holdfast_types::{
     IdMap, Lsn, SlotNo, StripeId,
     mutant::{self, Mutant},
 };
-use holdfast_wal::EntryId;
 use holdfast_wire::snapshot::SnapshotOp;
 use smallvec::SmallVec;
 
@@ -76,6 +75,8 @@ pub(crate) struct ApplyBatch {
     prefetched: usize,
     /// The charge of the chosen records against the unapplied limit.
     pub(super) charge: u64,
+    /// The number of chosen writes whose payload is in the WAL, and their blocks.
+    pub(super) logged: (u64, u64),
     /// The LSN up to which each volume is applied.
     targets: Vec<(ReplicaNo, Lsn)>,
     /// Whether this is the last batch of the pass.
@@ -93,6 +94,7 @@ impl ApplyBatch {
         (self.next_replica, self.chosen, self.slots, self.next) = (0, Lsn::ZERO, 0, 0);
         (self.dispatched, self.charge, self.pages, self.copies) = (0, 0, 0, 0);
         (self.prefetched, self.freed, self.has_folds) = (0, 0, false);
+        self.logged = (0, 0);
         self.interior.clear();
         self.leaves.clear();
         self.order.clear();
@@ -199,10 +201,10 @@ impl ApplyBatch {
         self.waits
     }
 
-    /// Adds records from the entries up to `upto`, and returns whether the batch is complete.
+    /// Adds the records within `reach`, and returns whether the batch is complete.
     pub(crate) fn choose_more(
         &mut self,
-        upto: EntryId,
+        reach: Reach,
         may_fold: bool,
         replicas: &mut ReplicaTable,
         storage: &mut Storage,
@@ -214,7 +216,7 @@ impl ApplyBatch {
         'replicas: while replicas.was_assigned(ReplicaNo(self.next_replica)) {
             let replica_no = ReplicaNo(self.next_replica);
             if self.chosen == Lsn::ZERO && replicas.has_snapshot_ops() {
-                let leading = apply_leading(replica_no, upto, replicas, storage);
+                let leading = apply_leading(replica_no, reach, replicas, storage);
                 self.waits = leading == Leading::Waits;
                 match leading {
                     Leading::Done => {}
@@ -232,7 +234,7 @@ impl ApplyBatch {
                 let mut chosen = self.chosen.max(log.applied());
                 while chosen < end {
                     let Some(record) = log.record(chosen.next()) else { break };
-                    if !is_logged_upto(record, upto) {
+                    if !reach.covers(log, chosen.next(), record) {
                         break;
                     }
                     if looked >= IN_TURN_MAX {
@@ -274,6 +276,9 @@ impl ApplyBatch {
                     }
                     chosen = chosen.next();
                     self.charge += record.op.charge();
+                    if let LogOp::Write { range, .. } = &record.op {
+                        self.logged = (self.logged.0 + 1, self.logged.1 + range.count);
+                    }
                     looked += 1;
                     for (slot, _) in record.op.range().iter().flat_map(|range| range.slots()) {
                         let (leaf, nth) = format.locate(slot);
@@ -327,8 +332,8 @@ impl ApplyBatch {
     }
 }
 
-/// Whether a pass over the entries up to `upto` can apply at least one record at or below `end`.
-pub(crate) fn can_apply_any(log: &ReplicaLog, end: Lsn, upto: EntryId) -> bool {
+/// Whether a pass with this `reach` can apply at least one record at or below `end`.
+pub(crate) fn can_apply_any(log: &ReplicaLog, end: Lsn, reach: Reach) -> bool {
     let next = log.applied().next();
-    next <= end && log.record(next).is_some_and(|record| is_logged_upto(record, upto))
+    next <= end && log.record(next).is_some_and(|record| reach.covers(log, next, record))
 }

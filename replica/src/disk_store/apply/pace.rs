@@ -15,7 +15,9 @@ use crate::disk_store::{
     apply::log_migration::LogMigration,
     apply::pass::ApplyPass,
     control::PendingControlOps,
+    read::blocks::Reads,
     rebuild::tasks::PeerTasks,
+    scheduler::{DriveScheduler, PassActivity},
     snapshot::tasks::SnapshotTasks,
     state::{
         apply_phase::ApplyPhase, clock::TickClock, health::DiskStoreHealth, journal::Journal,
@@ -38,6 +40,8 @@ const APPLY_AT_FRESH_DIVISOR: u64 = 8;
 const RING_GAIN_DIVISOR: u64 = 4;
 /// With less free space in the ring, the credits do not cover the largest write, so any gain is worth a pass.
 const RING_FREE_MIN: u64 = 2 * holdfast_types::RECORD_BYTES_MAX as u64;
+/// A pass is no step if more than a quarter of the backlog is logged but not settled.
+const STUCK_DIVISOR: u64 = 4;
 /// While clients are active, snapshot work starts a pass only this long after the last checkpoint.
 /// Each pass applies the whole log, so a series of deletions must share a few passes.
 pub(crate) const SNAPSHOT_PASS_PAUSE_MS: u64 = 5000;
@@ -80,6 +84,8 @@ pub(crate) struct ApplyPacer<'a> {
     pub(crate) snapshots: &'a SnapshotTasks,
     pub(crate) clock: &'a TickClock,
     pub(crate) health: &'a DiskStoreHealth,
+    pub(crate) scheduler: &'a DriveScheduler,
+    pub(crate) reads: &'a Reads,
 }
 
 impl ApplyPacer<'_> {
@@ -98,7 +104,7 @@ impl ApplyPacer<'_> {
             || self.storage.space.holds()
             // A removal frees slots incrementally, and needs a checkpoint to finish.
             || self.storage.store.is_removing();
-        let much = self.replicas.totals().settled >= limits.unapplied_max / APPLY_AT_DIVISOR
+        let much = self.replicas.totals().settled >= self.backlog_max() / APPLY_AT_DIVISOR
             || self.fresh_passes_due() > 0;
         may_leave_log
             || (much || self.log_migration.is_move_due(self.replicas))
@@ -115,6 +121,25 @@ impl ApplyPacer<'_> {
             || self.has_snapshot_work() && !self.yields_to_clients()
             || self.controls.replica_labels.are_due(self.clock.now_ms())
             || (self.apply_pass.is_draining() || self.clock.is_idle()) && self.has_work()
+    }
+
+    /// Returns the limit on the charge by which passes are started and hurried.
+    fn backlog_max(&self) -> u64 {
+        self.apply_pass.backlog.limit(self.journal.limits().unapplied_max)
+    }
+
+    /// Whether the next pass must cover the whole log, because its end is taken as evidence that
+    /// nothing older is left. Steps would also carry a backlog that cannot be applied round the ring.
+    pub(crate) fn needs_whole_log(&self) -> bool {
+        let totals = self.replicas.totals();
+        self.apply_pass.is_draining()
+            || (totals.unapplied - totals.settled).saturating_sub(totals.outgoing)
+                > totals.unapplied / STUCK_DIVISOR
+            || self.replicas.iter().any(|replica| replica.log.is_held_back())
+            || !self.controls.resets.is_empty()
+            || self.log_migration.is_leaving()
+            || self.log_migration.is_move_due(self.replicas)
+            || self.is_space_awaited()
     }
 
     /// Whether a pass may fold or compact slots that have no new writes. That only
@@ -153,7 +178,7 @@ impl ApplyPacer<'_> {
     fn taken_and_debt(&self) -> (f64, f64) {
         let part = |settled: f64, used: f64| {
             let of_ring = used / self.journal.limits().ring_capacity.max(1) as f64;
-            of_ring.max(settled / self.journal.limits().unapplied_max.max(1) as f64)
+            of_ring.max(settled / self.backlog_max().max(1) as f64)
         };
         let (settled, used) =
             (self.replicas.totals().settled as f64, self.journal.ring_used() as f64);
@@ -167,15 +192,46 @@ impl ApplyPacer<'_> {
         let depth = self.depth();
         let awaits_frame = self.journal.wal_queue.under_way() > 0
             && self.journal.wal.durable() == self.apply_pass.started_after();
-        if awaits_frame && self.alternates(depth) { 0 } else { depth }
+        if awaits_frame && self.alternates(depth) { 0 } else { depth.min(self.depth_max()) }
+    }
+
+    /// Returns the most requests that the pass may keep in flight. Beside clients that keep more, it
+    /// may have as many as they do, or it would starve.
+    pub(crate) fn depth_max(&self) -> usize {
+        self.scheduler.apply_depth_max().max(self.client_depth())
+    }
+
+    fn client_depth(&self) -> usize {
+        self.reads.in_flight() + self.journal.fresh.writes()
+    }
+
+    /// Describes the pass to the drive's scheduler.
+    pub(crate) fn activity(&self) -> PassActivity {
+        let (in_flight, wanted) = (self.apply_pass.in_flight(), self.depth());
+        let allowed = wanted.min(self.scheduler.apply_depth_max());
+        let fills_queue = wanted > APPLY_IN_FLIGHT_BACKGROUND
+            && 2 * in_flight >= allowed
+            && self.client_depth() < allowed;
+        PassActivity {
+            is_applying: in_flight > 0,
+            depth: if self.holds_frames() { 0 } else { in_flight as u64 },
+            demand: if fills_queue && !self.alternates(wanted) { wanted } else { 0 },
+        }
+    }
+
+    /// Whether writers log faster than an unhurried pass applies.
+    pub(crate) fn is_pressed_by_writers(&self) -> bool {
+        !self.apply_pass.is_idle()
+            && !self.clock.is_quiet()
+            && (self.journal.wal_queue.is_paced() || self.depth() >= APPLY_IN_FLIGHT_MAX / 4)
     }
 
     /// Returns the charge of the records that may leave the outbox now.
     #[inline]
     pub(crate) fn room_for_records(&self) -> u64 {
         let Some(throttle) = &self.apply_pass.throttle else {
-            let waits = self.log_migration.is_shrinking() && self.is_between_shrinking_passes();
-            return if waits { 0 } else { u64::MAX };
+            let was_paced = self.journal.wal_queue.is_paced() || self.log_migration.is_shrinking();
+            return if was_paced && self.is_between_passes() { 0 } else { u64::MAX };
         };
         // A failover must not wait for the pass. A pass that lacks space may itself be waiting for a
         // record, such as the start of an epoch or the deletion of a snapshot.
@@ -191,9 +247,9 @@ impl ApplyPacer<'_> {
     /// Whether the next pass starts in this turn. Records that entered the WAL before it would undo the
     /// gain of the last one.
     #[cold]
-    fn is_between_shrinking_passes(&self) -> bool {
+    fn is_between_passes(&self) -> bool {
         self.apply_pass.is_idle()
-            && self.log_migration.is_move_due(self.replicas)
+            && self.is_apply_pass_wanted()
             && self.replicas.has_appliable()
             && !self.journal.wal_queue.has_control
             && !self.health.is_dead()
@@ -202,6 +258,14 @@ impl ApplyPacer<'_> {
     /// Whether small WAL entries should wait for the pass's requests in flight.
     pub(crate) fn holds_frames(&self) -> bool {
         self.apply_pass.in_flight() > 0 && self.alternates(self.depth())
+    }
+
+    /// Whether each frame takes a request from a hurried pass, on a drive that has none to spare.
+    #[inline]
+    pub(crate) fn lacks_requests(&self) -> bool {
+        self.scheduler.apply_depth_max() < APPLY_IN_FLIGHT_MAX / 4
+            && !self.apply_pass.is_idle()
+            && self.depth() > APPLY_IN_FLIGHT_BACKGROUND
     }
 
     /// Whether the pass alternates with the WAL. One group for each frame may be too little for a

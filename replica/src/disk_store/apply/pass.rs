@@ -8,6 +8,7 @@
 //! ```
 //!
 //! A pass begins by *cutting* the WAL: it takes the current head as the next recovery start point.
+//! A *step* takes an earlier point, and is then like a pass that was cut there and has run late (`backlog`).
 //! - *Marking* waits until the WAL records that everything below the cut was durable, and which of
 //!   it is committed (`commit_note`). Recovery then cannot mistake the loss of a record that was
 //!   applied in place for a torn tail.
@@ -27,6 +28,7 @@
 //! LSN, and does not verify fresh slots below the mark, so reusing those slots is safe.
 
 use crate::disk_store::{
+    apply::backlog::Backlog,
     apply::batch::{ApplyBatch, can_apply_any},
     apply::carry_forward::CarryForward,
     apply::commit_note::{note_commits, notify_cut_stored, notify_wal_cut},
@@ -37,13 +39,18 @@ use crate::disk_store::{
     control::rejoin::drop_logs,
     rebuild::tasks::PeerTasks,
     state::{
-        apply_phase::ApplyPhase, journal::Journal, log::ReplicaLog, output::APPLY_IN_FLIGHT_MAX,
-        replica::Replica, replicas::ReplicaTable, storage::Storage,
+        apply_phase::ApplyPhase,
+        journal::Journal,
+        log::ReplicaLog,
+        output::APPLY_IN_FLIGHT_MAX,
+        replica::{Reach, Replica},
+        replicas::ReplicaTable,
+        storage::Storage,
     },
 };
 use crate::store::LogInfo;
 use holdfast_types::mutant::{self, Mutant};
-use holdfast_wal::{EntryId, RecoveryStart, Wal};
+use holdfast_wal::{EntryId, Position, RecoveryStart, Wal};
 use slab::Slab;
 
 /// Accounting for the WAL entries below the current pass's cut.
@@ -62,14 +69,16 @@ pub(crate) struct BelowCut {
 pub(crate) struct ApplyPass {
     phase: ApplyPhase,
     cut: RecoveryStart,
-    /// The last entry below the cut.
-    upto: EntryId,
+    reach: Reach,
+    /// The head of the WAL when the pass began, which a durable mark must cover.
+    marked: Position,
     /// The last commit note, which is above the cut.
     noted: EntryId,
     pub(crate) batch: ApplyBatch,
     pub(crate) tasks: Slab<SlotTask>,
     pub(crate) readback: Readback,
     pub(crate) carry: CarryForward,
+    pub(crate) backlog: Backlog,
     /// The recovery start point that the running checkpoint will store.
     stores: RecoveryStart,
     /// The recovery start point in the durable superblock.
@@ -92,16 +101,18 @@ pub(crate) struct ApplyPass {
 }
 
 impl ApplyPass {
-    pub(crate) fn new(start: RecoveryStart) -> Self {
+    pub(crate) fn new(start: RecoveryStart, cache_bytes: u64) -> Self {
         Self {
             phase: ApplyPhase::Idle,
             cut: start,
-            upto: EntryId::ZERO,
+            reach: Reach::default(),
+            marked: start.position,
             noted: EntryId::ZERO,
             batch: ApplyBatch::default(),
             tasks: Slab::default(),
             readback: Readback::default(),
             carry: CarryForward::default(),
+            backlog: Backlog::new(cache_bytes),
             stores: start,
             start,
             entries_at_cut: 0,
@@ -145,7 +156,7 @@ impl ApplyPass {
 
     /// Returns the last entry below the cut.
     pub(crate) fn upto(&self) -> EntryId {
-        self.upto
+        self.reach.upto
     }
 
     /// Returns the recovery start point in the durable superblock.
@@ -170,9 +181,7 @@ impl ApplyPass {
     /// durable.
     pub(crate) fn await_mark(&mut self, wal: &Wal) {
         // Do not wait for a damaged WAL, whose entries are all below a durable mark already.
-        if self.abandons_log
-            || wal.recorded_mark() >= self.cut.position && wal.durable() >= self.noted
-        {
+        if self.abandons_log || wal.recorded_mark() >= self.marked && wal.durable() >= self.noted {
             self.choose_batch();
         }
     }
@@ -189,8 +198,9 @@ impl ApplyPass {
         replicas: &mut ReplicaTable,
         storage: &mut Storage,
     ) {
-        if self.batch.choose_more(self.upto, may_fold, replicas, storage) {
+        if self.batch.choose_more(self.reach, may_fold, replicas, storage) {
             self.phase = ApplyPhase::Applying;
+            self.backlog.count_writes(self.batch.logged);
             if let Some(throttle) = &mut self.throttle {
                 let charge = self.below.applied + self.batch.charge;
                 let end = charge as f64 / self.below.charge.max(1) as f64;
@@ -310,26 +320,39 @@ pub(crate) struct WalCutter<'a> {
 }
 
 impl WalCutter<'_> {
-    pub(crate) fn cut_here(&mut self) {
-        self.apply_pass.cut = self.journal.wal.cut();
-        self.apply_pass.below = BelowCut {
-            ring_bytes: self.journal.ring_used(),
-            charge: self.replicas.totals().settled,
-            applied: 0,
-            fresh_slots: self.apply_pass.below.fresh_slots + self.journal.fresh.cut(),
-        };
-        let limits = self.journal.limits();
-        let used = self.apply_pass.usage(self.journal, self.replicas);
+    /// Begins a pass. It is a step if the log is very full, unless the caller `needs_whole_log`.
+    pub(crate) fn cut(&mut self, needs_whole_log: bool) {
+        let (journal, pass) = (&mut *self.journal, &mut *self.apply_pass);
+        let (head, settled) = (journal.head(), self.replicas.totals().settled);
+        let fresh_slots = pass.below.fresh_slots + journal.fresh.cut();
+        pass.below = BelowCut { fresh_slots, ..BelowCut::default() };
+        let (used, limits) = (pass.usage(journal, self.replicas), journal.limits());
         let capacity = LogUsage { ring_bytes: limits.ring_capacity, charge: limits.unapplied_max };
-        self.apply_pass.throttle = WriteThrottle::new(used, capacity);
-        if let Some(throttle) = self.apply_pass.throttle.as_mut().filter(|_| self.shrinks_backlog) {
+        let logged = head.start.position.since(pass.start.position).max(1) as f64;
+        let fraction = pass.backlog.begin_pass(used.fraction_of(capacity), used.charge);
+        let step = fraction
+            .filter(|it| *it < 1.0 && !needs_whole_log)
+            .and_then(|it| journal.cut_points.near(pass.start.position.plus((logged * it) as u64)));
+        let cut = step.unwrap_or(head);
+        let fraction = step.map(|it| it.start.position.since(pass.start.position) as f64 / logged);
+        let below = LogUsage { charge: settled, ..used }.times(fraction.unwrap_or(1.0));
+        (pass.below.ring_bytes, pass.below.charge) = (below.ring_bytes, below.charge);
+        let charge = pass.backlog.limit(capacity.charge);
+        pass.throttle = match step {
+            Some(_) => WriteThrottle::of_step(used, capacity, below),
+            None => WriteThrottle::new(used, LogUsage { charge, ..capacity }),
+        };
+        if let Some(throttle) =
+            pass.throttle.as_mut().filter(|_| self.shrinks_backlog && step.is_none())
+        {
             throttle.shrink_backlog(used);
         }
-        self.apply_pass.upto = self.journal.wal_queue.framed_upto();
-        self.apply_pass.entries_at_cut = self.journal.wal_queue.entries_below_cut();
-        self.apply_pass.phase = ApplyPhase::Marking;
-        if self.journal.wal.recorded_mark() < self.apply_pass.cut.position {
-            self.journal.wal.request_mark(self.apply_pass.cut.position);
+        (pass.cut, pass.entries_at_cut) = (cut.start, cut.entries);
+        (pass.reach, pass.marked) =
+            (Reach { upto: cut.upto, marked: head.upto }, head.start.position);
+        pass.phase = ApplyPhase::Marking;
+        if journal.wal.recorded_mark() < pass.marked {
+            journal.wal.request_mark(pass.marked);
         }
         notify_wal_cut(self.replicas);
         self.replicas.iter_mut().for_each(Replica::release_spare_memory);
@@ -339,7 +362,8 @@ impl WalCutter<'_> {
     /// Begins the pass that abandons a damaged WAL. The cut is above everything in the ring.
     pub(crate) fn cut_damaged(&mut self) {
         self.apply_pass.cut = self.journal.wal.beyond();
-        self.apply_pass.upto = self.journal.wal_queue.framed_upto();
+        let upto = self.journal.wal_queue.framed_upto();
+        self.apply_pass.reach = Reach { upto, marked: upto };
         self.apply_pass.entries_at_cut = self.journal.wal_queue.entries_since_cut();
         notify_wal_cut(self.replicas);
         self.apply_pass.abandons_log = true;
@@ -356,13 +380,13 @@ impl WalCutter<'_> {
     /// Handles a full WAL during carry-forward by applying the records that have settled in the
     /// meantime, so that they need not be carried.
     pub(crate) fn apply_instead(&mut self) {
-        let upto = self.apply_pass.upto;
+        let reach = self.apply_pass.reach;
         let more = self.replicas.numbered().any(|(_, Replica { log, .. })| {
-            can_apply_any(log, log.appliable().min(log.known()), upto)
+            can_apply_any(log, log.appliable().min(log.known()), reach)
         });
         if more {
             self.apply_pass.choose_batch();
-        } else if self.note(|log| can_apply_any(log, log.appliable(), upto)) {
+        } else if self.note(|log| can_apply_any(log, log.appliable(), reach)) {
             self.apply_pass.phase = ApplyPhase::Marking;
         } else if self.replicas.end_holds() {
             // A hold must not fill the WAL that all volumes share, so its comparison is given up.
@@ -370,21 +394,21 @@ impl WalCutter<'_> {
         } else if self.replicas.has_appliable() {
             // The settled records have already been carried above the cut. A new cut includes them,
             // so they need not be carried a second time.
-            self.cut_here();
+            self.cut(true);
         }
     }
 
     /// Follows up on a batch's durable checkpoint. After the last batch, the WAL starts at the cut
     /// and earlier segments are recycled. Otherwise the next batch begins.
-    pub(crate) fn recycle(&mut self) {
+    pub(crate) fn recycle(&mut self, now_ms: u64) {
         self.journal.wal.note_recorded(&self.apply_pass.start);
         if self.apply_pass.batch.is_last() {
             self.apply_pass.below = BelowCut::default();
             self.apply_pass.is_urgent = false;
             self.apply_pass.throttle = None;
             notify_cut_stored(self.replicas);
-            self.journal.wal.recycle(self.apply_pass.start.position);
-            self.journal.wal_queue.forget_entries(self.apply_pass.entries_at_cut);
+            self.journal.recycle(&self.apply_pass.start, self.apply_pass.entries_at_cut);
+            self.apply_pass.backlog.end_pass(now_ms);
         } else {
             // The cut is unchanged and its mark is recorded, so the next batch starts at once.
             self.apply_pass.phase = ApplyPhase::Marking;
@@ -406,7 +430,7 @@ impl Checkpointer<'_> {
     /// Enters the barrier. Everything that the checkpoint records must first be durable in the WAL.
     pub(crate) fn enter_barrier(&mut self) {
         if self.apply_pass.abandons_log && self.apply_pass.batch.is_last() {
-            drop_logs(self.replicas, self.apply_pass.upto, &mut self.storage.space);
+            drop_logs(self.replicas, self.apply_pass.upto(), &mut self.storage.space);
         }
         self.sync_states();
         self.apply_pass.phase = ApplyPhase::Barrier(self.journal.wal_queue.last_under_way());
@@ -456,7 +480,7 @@ impl Checkpointer<'_> {
         let mut log = LogInfo { ring: *self.journal.wal.ring(), start: self.apply_pass.start };
         if self.apply_pass.batch.is_last() {
             log.start = self.apply_pass.cut;
-            self.storage.space.release_held(&mut self.storage.store, self.apply_pass.upto);
+            self.storage.space.release_held(&mut self.storage.store, self.apply_pass.upto());
         }
         log.start.mark = log.start.mark.max(self.journal.wal.durable_mark());
         self.peers.fills.saved();

@@ -33,8 +33,12 @@ const RESERVE_FOR_PLANNING: f64 = 0.75;
 const CHECKPOINT_PART_MAX: f64 = 0.5;
 /// A pass that shrinks the backlog has a span and a reserve of the backlog divided by these.
 const SHRINKING_DIVISORS: (u64, u64) = (3, 8);
+/// A step admits these parts of what it frees, with a full and with a half-full log.
+const STEP_ADMITS: (f64, f64) = (0.75, 0.95);
+/// The reserve of a step is what it admits divided by this.
+const STEP_RESERVE_DIVISOR: u64 = 16;
 /// A WAL or a limit up to this size is not paced, because a whole pass is only a few steps.
-const UNPACED_BYTES_MAX: u64 = 32 * STEP_BYTES;
+pub(super) const UNPACED_BYTES_MAX: u64 = 32 * STEP_BYTES;
 
 /// An amount of each of the two resources that a record takes until a pass ends.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +46,18 @@ pub(crate) struct LogUsage {
     pub(crate) ring_bytes: u64,
     /// The charge against the unapplied limit.
     pub(crate) charge: u64,
+}
+
+impl LogUsage {
+    /// Returns the usage as a fraction of the tighter of the two limits.
+    pub(super) fn fraction_of(self, capacity: Self) -> f64 {
+        let of_ring = self.ring_bytes as f64 / capacity.ring_bytes.max(1) as f64;
+        of_ring.max(self.charge as f64 / capacity.charge.max(1) as f64)
+    }
+
+    pub(super) fn times(self, fraction: f64) -> Self {
+        Self { ring_bytes: part(self.ring_bytes, fraction), charge: part(self.charge, fraction) }
+    }
 }
 
 /// The schedule on which one resource is released.
@@ -68,6 +84,17 @@ impl Ration {
         self.start = used + STEP_BYTES;
         self.span = self.span.min(used / SHRINKING_DIVISORS.0);
         self.reserve = self.reserve.min(used / SHRINKING_DIVISORS.1);
+    }
+
+    /// Returns the schedule of a step that frees `freed`. The fuller the log, the less of that it admits.
+    fn of_step(used: u64, capacity: u64, freed: u64) -> Self {
+        let free = capacity.saturating_sub(used);
+        let free_part = (2.0 * free as f64 / capacity as f64).min(1.0);
+        let admits = STEP_ADMITS.0 + (STEP_ADMITS.1 - STEP_ADMITS.0) * free_part;
+        let admitted = part(freed, admits).min(free);
+        let lead = (admitted / 4).min(LEAD_BYTES);
+        let reserve = (admitted - lead) / STEP_RESERVE_DIVISOR;
+        Self { start: used + lead, span: admitted - lead - reserve, reserve, drawn: 0 }
     }
 
     fn room(&self, used: u64, progress: f64) -> u64 {
@@ -103,15 +130,37 @@ pub(crate) struct WriteThrottle {
 impl WriteThrottle {
     /// Returns the throttle of a pass that starts with `used`, or `None` if only credits limit writers.
     pub(crate) fn new(used: LogUsage, capacity: LogUsage) -> Option<Self> {
-        Some(Self {
-            ring: Ration::new(used.ring_bytes, capacity.ring_bytes)?,
-            charge: Ration::new(used.charge, capacity.charge)?,
+        let ring = Ration::new(used.ring_bytes, capacity.ring_bytes)?;
+        Some(Self::with(ring, Ration::new(used.charge, capacity.charge)?))
+    }
+
+    /// Like [`Self::new`], for a step that frees `freed`. Only the scarcer resource is rationed.
+    pub(super) fn of_step(used: LogUsage, capacity: LogUsage, freed: LogUsage) -> Option<Self> {
+        let all_of = |capacity| Ration { start: capacity, span: 0, reserve: 0, drawn: 0 };
+        let lacks_charge =
+            used.fraction_of(capacity) > LogUsage { charge: 0, ..used }.fraction_of(capacity);
+        (capacity.ring_bytes.min(capacity.charge) > UNPACED_BYTES_MAX).then(|| match lacks_charge {
+            true => {
+                let charge = Ration::of_step(used.charge, capacity.charge, freed.charge);
+                Self::with(all_of(capacity.ring_bytes), charge)
+            }
+            false => {
+                let ring = Ration::of_step(used.ring_bytes, capacity.ring_bytes, freed.ring_bytes);
+                Self::with(ring, all_of(capacity.charge))
+            }
+        })
+    }
+
+    fn with(ring: Ration, charge: Ration) -> Self {
+        Self {
+            ring,
+            charge,
             batch: (0.0, 0.0),
             checkpoint_part: 0.0,
             progress: 0.0,
             progress_at_tick: 0.0,
             reserve_available: 0.0,
-        })
+        }
     }
 
     /// Admits less than half of what the pass applies, so that it leaves a smaller backlog than `used`.

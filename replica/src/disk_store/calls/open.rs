@@ -38,7 +38,7 @@ impl DiskStore {
         // Sync first, so that recovery does not verify fresh-slot data that is only in a cache.
         let (data, _) = store.location(PhysSlot(0));
         disk.run(Op::Sync { file: data })?;
-        let mut replay = Replay::new(&store, pool.clone());
+        let mut replay = Replay::new(&store, &log, pool.clone());
         let (mut wal, end) = Wal::recover(disk, pool.clone(), log.ring, log.start, &mut replay)?;
         wal.set_flushing(disk.flushes(log.ring.file));
         let replayed = replay.finish(end.is_suspect())?;
@@ -71,16 +71,16 @@ impl DiskStore {
         let wal_queue = WalQueue::after_recovery(replayed.last_entry, end.entries);
         let disk_store = Self {
             replicas,
-            journal: Journal::new(wal, wal_queue, options.unapplied_bytes_max),
+            journal: Journal::new(wal, wal_queue, replayed.cut_points, options.unapplied_bytes_max),
             storage,
-            apply_pass: ApplyPass::new(log.start),
+            apply_pass: ApplyPass::new(log.start, options.payload_cache_bytes),
             log_migration: LogMigration::default(),
             controls: PendingControlOps::default(),
             readers: ClientQueries::default(),
             peers: PeerTasks::new(options.slots_bytes_max),
             snapshots: SnapshotTasks::default(),
             reviewed_backlog: 0,
-            sharing: Default::default(),
+            scheduler: Default::default(),
             clock: TickClock::default(),
             health: DiskStoreHealth::new(damaged),
             out: OutputQueues::new(pool),

@@ -117,6 +117,13 @@ impl Reads {
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight
     }
+
+    /// Returns the number of disk reads that wait for a disk with `operations` in flight. The others
+    /// have completed, and wait for this thread.
+    pub(crate) fn waiting_for_disk(&self, operations: usize) -> usize {
+        let at_disk = self.in_flight.min(operations);
+        at_disk + self.queue.len() * at_disk / self.in_flight.max(1)
+    }
 }
 
 impl ReplicaTable {

@@ -12,7 +12,7 @@ use crate::disk_store::{
     read::find::BlockLocator,
     rebuild::digest::DigestTask,
     rebuild::source::{RecordsTask, SlotsTask},
-    sharing::background::{BackgroundPacer, Grant},
+    scheduler::background::{BackgroundPacer, Grant},
     state::{
         health::DiskStoreHealth, output::OutputQueues, replica::ReplicaNo, replicas::ReplicaTable,
         storage::Storage, waiters::Waiter,

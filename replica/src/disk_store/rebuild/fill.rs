@@ -19,7 +19,7 @@ use crate::disk_store::{
     rebuild::pass::{FillTarget, Passes},
     rebuild::patch::{KeptBlocks, base_of},
     rebuild::slot_copy::{auth_of, blocks_in, fault_of, record_of},
-    sharing::background::{BackgroundPacer, Grant},
+    scheduler::background::{BackgroundPacer, Grant},
     state::{
         apply_phase::ApplyPhase,
         clock::TickClock,

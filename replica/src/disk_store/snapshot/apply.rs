@@ -7,13 +7,12 @@
 use crate::disk_store::state::{
     log::LogTransition,
     record::LogOp,
-    replica::{Replica, ReplicaNo, is_logged_upto},
+    replica::{Reach, Replica, ReplicaNo},
     replicas::ReplicaTable,
     storage::Storage,
 };
 use crate::store::{NotReady, SlotStore, Unreadable};
 use holdfast_types::{Lsn, SnapshotId, StripeId};
-use holdfast_wal::EntryId;
 use holdfast_wire::snapshot::{FrozenMap, SnapshotOp};
 
 /// The result of [`apply_leading`].
@@ -27,10 +26,10 @@ pub(crate) enum Leading {
     Lost(StripeId),
 }
 
-/// Applies the snapshot records at the front of a log, from the WAL entries up to `upto`.
+/// Applies the snapshot records at the front of a log, as far as they are within `reach`.
 pub(crate) fn apply_leading(
     replica_no: ReplicaNo,
-    upto: EntryId,
+    reach: Reach,
     replicas: &mut ReplicaTable,
     storage: &mut Storage,
 ) -> Leading {
@@ -40,7 +39,7 @@ pub(crate) fn apply_leading(
         let lsn = log.applied().next();
         let is_due = lsn <= log.appliable().min(log.known())
             && (is_first || store.dirty_bytes() < store.dirty_limit());
-        let record = log.record(lsn).filter(|record| is_due && is_logged_upto(record, upto));
+        let record = log.record(lsn).filter(|record| is_due && reach.covers(log, lsn, record));
         let Some(LogOp::Snapshot(op)) = record.map(|record| &record.op) else { break };
         if let Some(stopped) = perform(replica, lsn, op, store) {
             return stopped;

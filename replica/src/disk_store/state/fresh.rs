@@ -76,7 +76,6 @@ impl FreshWrites {
         self.writes.is_empty()
     }
 
-    #[cfg(test)]
     pub(crate) fn writes(&self) -> usize {
         self.writes.len()
     }

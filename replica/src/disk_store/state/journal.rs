@@ -3,6 +3,7 @@
 
 use crate::disk_store::state::{
     control_op::ControlOp,
+    cut_points::{CutPoint, CutPoints},
     fresh::FreshWrites,
     record::WalLocation,
     replicas::ReplicaTable,
@@ -69,15 +70,42 @@ pub(crate) struct Journal {
     pub(crate) wal: Wal,
     pub(crate) wal_queue: WalQueue,
     pub(crate) fresh: FreshWrites,
+    pub(crate) cut_points: CutPoints,
     limits: UnappliedLimits,
     /// The unapplied limit that takes effect between two apply passes.
     pub(crate) next_limit: Option<u64>,
 }
 
 impl Journal {
-    pub(crate) fn new(wal: Wal, wal_queue: WalQueue, unapplied_bytes_max: u64) -> Self {
+    pub(crate) fn new(
+        wal: Wal,
+        wal_queue: WalQueue,
+        cut_points: CutPoints,
+        unapplied_bytes_max: u64,
+    ) -> Self {
         let limits = UnappliedLimits::of(wal.ring(), unapplied_bytes_max);
-        Self { wal, wal_queue, fresh: FreshWrites::default(), limits, next_limit: None }
+        Self { wal, wal_queue, fresh: FreshWrites::default(), cut_points, limits, next_limit: None }
+    }
+
+    /// Returns the boundary after the last frame.
+    pub(crate) fn head(&self) -> CutPoint {
+        let (upto, entries) = (self.wal_queue.framed_upto(), self.wal_queue.entries_below_cut());
+        CutPoint { start: self.wal.cut(), upto, entries }
+    }
+
+    /// Remembers the head if the WAL has entered another segment.
+    #[inline]
+    pub(crate) fn add_cut_point(&mut self) {
+        if self.cut_points.is_due(self.wal.cut().position) {
+            self.cut_points.add(self.wal.ring().config, self.head());
+        }
+    }
+
+    /// Frees the WAL below `start`, which held this many `entries`.
+    pub(crate) fn recycle(&mut self, start: &RecoveryStart, entries: u64) {
+        self.wal.recycle(start.position);
+        self.wal_queue.forget_entries(entries);
+        self.cut_points.forget(start.position, entries);
     }
 
     pub(crate) fn adopt_next_limit(&mut self) {
@@ -108,12 +136,14 @@ impl Journal {
     pub(crate) fn move_to(&mut self, ring: Ring, start: &RecoveryStart, flushes: bool) {
         self.wal.move_to(ring, start);
         self.wal.set_flushing(flushes);
+        self.cut_points = CutPoints::new(ring.config, start.position);
         self.limits = UnappliedLimits::of(self.wal.ring(), self.limits.wanted_max);
     }
 
     /// Restarts a damaged WAL empty at `start`.
     pub(crate) fn restart(&mut self, start: &RecoveryStart) {
         self.wal.restart(start);
+        self.cut_points = CutPoints::new(self.wal.ring().config, start.position);
         self.wal_queue.forget_entries(self.wal_queue.entries_since_cut());
     }
 

@@ -95,6 +95,8 @@ pub(crate) struct ReplicaLog {
     settled: Lsn,
     commit: Lsn,
     durable: Lsn,
+    /// The last record that was carried forward, and so may follow later ones in the WAL.
+    pub(crate) carried: Lsn,
     promised: Epoch,
     epochs: Vec<EpochSpan>,
     stream: Option<AppendStream>,
@@ -134,6 +136,7 @@ impl ReplicaLog {
             settled: applied,
             commit: applied,
             durable: applied,
+            carried: applied,
             promised,
             epochs,
             stream: None,
@@ -478,6 +481,10 @@ impl ReplicaLog {
         self.settled = self.settled.max(settled.min(self.last()));
         self.commit = self.commit.max(self.settled);
         self.known = self.settled;
+        let entries =
+            || self.records().map(|(lsn, record)| (lsn, record.logged.map(|it| it.entry)));
+        let out_of_order = entries().zip(entries().skip(1)).filter(|(it, next)| it.1 > next.1);
+        self.carried = out_of_order.last().map_or(self.applied, |((lsn, _), _)| lsn);
         self.check();
     }
 

@@ -210,3 +210,20 @@ pub(crate) fn is_logged(record: &LogRecord) -> bool {
 pub(crate) fn is_logged_upto(record: &LogRecord, upto: EntryId) -> bool {
     record.logged.is_some_and(|logged| logged.entry <= upto)
 }
+
+/// The WAL entries whose records an apply pass may apply.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reach {
+    /// The last entry below the cut.
+    pub(crate) upto: EntryId,
+    /// The last entry that the pass's durable mark covers. It is above `upto` in a step.
+    pub(crate) marked: EntryId,
+}
+
+impl Reach {
+    /// Whether the pass covers the record at `lsn`. A copy above the cut counts too, or the records
+    /// after it, which are below the cut, would all have to be carried forward.
+    pub(crate) fn covers(self, log: &ReplicaLog, lsn: Lsn, record: &LogRecord) -> bool {
+        is_logged_upto(record, if lsn <= log.carried { self.marked } else { self.upto })
+    }
+}

@@ -351,6 +351,7 @@ impl ReplicaTable {
         {
             record.logged = Some(copy);
             self.cache.note_durable(replica_no, lsn, copy.entry, &record.op);
+            replica.log.carried = replica.log.carried.max(lsn);
         }
     }
 

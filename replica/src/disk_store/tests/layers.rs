@@ -9,7 +9,7 @@ const LAYERS: [&str; 16] = [
     "api",
     "meta",
     "state",
-    "sharing",
+    "scheduler",
     "read",
     "control",
     "rebuild",

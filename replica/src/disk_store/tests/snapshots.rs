@@ -352,6 +352,7 @@ fn a_read_that_waits_for_a_revert_throttles_no_other_volume() {
             depth,
             slowdown_percent: 100,
             has_background: false,
+            wants_report: false,
         };
         assert_eq!(rig.disk_store.report_load(stripe, load, 0).depth, None);
     }

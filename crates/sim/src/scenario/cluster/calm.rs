@@ -118,7 +118,7 @@ impl World {
     }
 
     /// Runs for `for_ns`, or until the cluster reacts to something.
-    fn stay_calm(&mut self, for_ns: u64, before: &Counts) -> Result<(), Violation> {
+    pub(super) fn stay_calm(&mut self, for_ns: u64, before: &Counts) -> Result<(), Violation> {
         let end_ns = self.now_ns() + for_ns;
         self.run_until(end_ns, |world| world.check_calm(before).is_err())?;
         self.check_calm(before)

@@ -495,6 +495,13 @@ impl World {
         self.plan(index, 1..MS);
     }
 
+    /// Makes all clients readers that wait for their replies, however long those take.
+    pub(super) fn make_patient_readers(&mut self) {
+        for client in &mut self.clients {
+            (client.writes, client.max_wait_ns) = (false, u64::MAX / 2);
+        }
+    }
+
     /// Lets the stopped clients issue requests again.
     pub(super) fn resume_clients(&mut self) {
         for index in 0..self.clients.len() {

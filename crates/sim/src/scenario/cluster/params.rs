@@ -65,8 +65,10 @@ pub(super) struct ClusterParams {
     pub(super) replace_after_ms: Option<u64>,
     /// Disks of each node.
     pub(super) disks: usize,
-    /// The disks of a node are the parts of one drive, and reads overflow.
+    /// The disks of a node are the parts of one drive.
     pub(super) divided: bool,
+    /// Reads overflow from a busy replica.
+    pub(super) overflows: bool,
     /// Shards of each node.
     pub(super) shards: usize,
     /// Nodes relay volumes, and engines move while clients stay connected.
@@ -194,6 +196,7 @@ impl ClusterParams {
             replace_after_ms: None,
             disks: 1,
             divided: disk_capacity == DiskCapacity::Divided,
+            overflows: disk_capacity == DiskCapacity::Divided,
             shards: 1,
             relays: false,
             identified: false,

@@ -79,9 +79,13 @@ impl World {
             }
         };
         let qos = self.params.qos[(stripe.volume.epoch.get() % 2) as usize];
-        let config = holdfast_engine::core::QosConfig { qos, reports_to_peers: true };
+        let config = holdfast_engine::core::QosConfig {
+            qos,
+            reports_to_peers: true,
+            peers_report_drives: true,
+        };
         process.core.set_qos(attached_volume, config);
-        if self.params.divided {
+        if self.params.overflows {
             let zones = holdfast_engine::shard::ReadZones { near: [me].into(), may_cross: true };
             process.core.set_read_zones(attached_volume, zones);
         }

@@ -240,6 +240,11 @@ impl ShardIo for SimShardIo<'_> {
         }
     }
 
+    fn in_flight(&mut self, disk_index: DiskIndex) -> usize {
+        let at = self.drive(disk_index);
+        self.world.machines[self.node].drives[at].disk.in_flight()
+    }
+
     fn free_space(&mut self, disk_index: DiskIndex) -> Option<u64> {
         let at = self.drive(disk_index);
         self.world.machines[self.node].drives[at].disk.free_space()

@@ -1,6 +1,9 @@
-//! The calls that divide the disk between volumes and background work.
+//! The calls that measure the drive, and divide it between volumes and background work.
 
-use crate::disk_store::{DiskStore, sharing::DriveLoads};
+use crate::disk_store::{
+    DiskStore,
+    scheduler::{DriveLoads, meter::Queue},
+};
 use holdfast_types::StripeId;
 use holdfast_wire::{ClientLoad, DiskShare};
 use parking_lot::Mutex;
@@ -10,33 +13,48 @@ impl DiskStore {
     /// Makes the volumes and the background work of this part compete with those of the other parts.
     pub(crate) fn share_loads(&mut self, drive: Arc<Mutex<DriveLoads>>) {
         let part = self.disk_id().part_index();
-        self.sharing.join(drive, part);
+        self.scheduler.join(drive, part);
     }
 
     /// Records the load of a volume, and returns its share of the disk.
     pub fn report_load(&mut self, stripe: StripeId, load: ClientLoad, now_ms: u64) -> DiskShare {
         // Reads that wait for a revert gain nothing if other volumes yield to them.
         if self.snapshots.queries.iter().any(|query| query.stripe == stripe) {
-            return DiskShare { depth: None, background_bytes_per_s: self.background_rate() };
+            return DiskShare {
+                background_bytes_per_s: self.background_rate(),
+                ..DiskShare::default()
+            };
         }
-        self.sharing.report(stripe, load, now_ms)
+        self.scheduler.report(stripe, load, now_ms)
+    }
+
+    /// Measures the drive's queue. Call this after [`Self::complete`], and before new operations
+    /// start. `in_flight` returns [`holdfast_io::Disk::in_flight`], at most once in a millisecond.
+    #[inline]
+    pub fn sample_queue(&mut self, now_ms: u64, in_flight: impl FnOnce() -> usize) {
+        if self.scheduler.meter.is_sample_due(now_ms) {
+            let operations = in_flight();
+            let reads = self.readers.reads.waiting_for_disk(operations);
+            let is_paced = self.journal.wal_queue.wait.is_some();
+            self.scheduler.meter.sample(now_ms, Queue { operations, reads, is_paced });
+        }
     }
 
     /// Advances the clock of rebuilds and scrubs, which is finer than that of [`Self::tick`].
     /// Returns whether paced work is due, which the next [`Self::flush`] starts.
     pub fn pace_background(&mut self, now_ms: u64) -> bool {
-        self.sharing.background.advance(now_ms)
+        self.scheduler.background.advance(now_ms)
     }
 
     /// Returns the time at which [`Self::pace_background`] must be called, if any work waits.
     #[must_use]
     pub fn background_due_ms(&self) -> Option<u64> {
-        self.sharing.background.due_ms()
+        self.scheduler.background.due_ms()
     }
 
     /// Returns the current limit on rebuilds, scrubs and backups, in bytes per second.
     #[must_use]
     pub fn background_rate(&self) -> Option<u64> {
-        self.sharing.background.rate()
+        self.scheduler.background.rate()
     }
 }

@@ -81,6 +81,11 @@ impl FairShares {
         self.reports.is_empty()
     }
 
+    /// Returns the number of volumes that have reported a load in the last second.
+    pub(super) fn len(&self) -> usize {
+        self.reports.len()
+    }
+
     /// Records a volume's load, and returns the limit on its depth if it needs one.
     pub(super) fn report(
         &mut self,

@@ -1,0 +1,83 @@
+//! What the members' drives report about themselves (ADR 0136). Hedges, overflow, the limits on
+//! writes and demotion all rely on these reports, so that a busy drive is not taken for a sick one.
+
+use super::{MemberId, Members, Time, member::MemberProgress};
+use holdfast_wire::DriveReport;
+
+/// A report counts for this long on the awake clock. A waiting engine asks at least once a tick.
+const FRESH_MS: u64 = 250;
+/// A drive that needs longer for a unit of work counts as sick.
+pub(super) const SERVICE_US_MAX: u64 = 5000;
+/// A member is *paced* if its records have waited for an apply pass for this part of the time.
+const PACED_PERCENT_MIN: u32 = 30;
+/// A paced drive is slower than another if it delivers less than this percentage of the other's
+/// peak. An equal drive delivers half of it in the worst case.
+const SLOWER_PERCENT: u64 = 40;
+/// Pacing explains a member's lag for this long after a report, which outlasts a new fence.
+const PACED_MS: u64 = 2000;
+
+/// The reads that wait at a member.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReadQueue {
+    /// The time that a new read would wait.
+    pub(super) delay_us: u64,
+    /// The time that the oldest reads may have had to wait.
+    pub(super) longest_ms: u64,
+    /// The time for a unit of work.
+    pub(super) service_us: u64,
+}
+
+/// The engine's knowledge of one member's drive.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct DriveView {
+    /// The last report, and its time on the awake clock.
+    report: Option<(DriveReport, u64)>,
+    /// The longest read delay whose reads may still wait, and the time of its report.
+    longest: (u64, u64),
+    /// The boot clock time until which pacing explains the member's lag.
+    paced_until_ms: u64,
+}
+
+impl DriveView {
+    #[inline]
+    pub(super) fn fresh(&self, time: &Time) -> Option<&DriveReport> {
+        let report = self.report.as_ref().filter(|(_, at_ms)| time.awake_ms < at_ms + FRESH_MS);
+        report.map(|(report, _)| report)
+    }
+
+    pub(super) fn reported_queue(&self, time: &Time) -> Option<ReadQueue> {
+        self.fresh(time).map(|report| ReadQueue {
+            delay_us: report.read_delay_us.into(),
+            longest_ms: self.longest.0,
+            service_us: report.service_us.into(),
+        })
+    }
+
+    /// Returns whether the member lags because it paces its writers, on a drive that is as fast as
+    /// the others. Repairing or replacing that drive would not help.
+    pub(super) fn is_paced(&self, time: &Time) -> bool {
+        time.boot_ms < self.paced_until_ms
+    }
+}
+
+impl Members {
+    pub(super) fn take_drive_report(&mut self, id: MemberId, report: DriveReport, time: &Time) {
+        let is_outrun_by = |other: &MemberProgress| {
+            let peak = other.drive.report.map(|(report, _)| report.peak);
+            other.id != id && peak.is_some_and(|peak| report.recent.is_below(SLOWER_PERCENT, peak))
+        };
+        let is_paced = report.paced_percent >= PACED_PERCENT_MIN
+            && u64::from(report.service_us) <= SERVICE_US_MAX
+            && !self.iter().any(is_outrun_by);
+        let Some(view) = self.get_mut(id).map(|member| &mut member.drive) else { return };
+        view.report = Some((report, time.awake_ms));
+        let (delay_ms, (longest_ms, at_ms)) =
+            (u64::from(report.read_delay_us) / 1000, view.longest);
+        if delay_ms >= longest_ms || time.awake_ms >= at_ms + 2 * longest_ms {
+            view.longest = (delay_ms, time.awake_ms);
+        }
+        if is_paced {
+            view.paced_until_ms = time.boot_ms + PACED_MS;
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Decides how much of the log the next apply pass covers, and how large a backlog writers may keep
+//! (ADR 0136). A large backlog merges more writes, so it is the rule. There are two exceptions.
+//!
+//! - A pass frees its part of the log only at its end. If a restart has left the log too full to pace
+//!   writers through a whole pass, passes are *steps* over its oldest part.
+//! - A backlog beyond the payload cache is read back. Under a sustained load of large writes that
+//!   hardly merge, passes therefore keep it *in the cache*, for as long as that is faster.
+
+use crate::disk_store::{apply::throttle::UNPACED_BYTES_MAX, token::IoPurpose};
+use holdfast_types::BLOCK_BYTES;
+
+/// Passes become steps above this usage, which an uninterrupted load does not reach.
+const STEPS_FROM: f64 = 0.6;
+/// After a start or a step, passes remain steps above this usage.
+const STEPS_UNTIL: f64 = 0.48;
+/// A step covers this part of the free space. A crash at its end leaves the rest.
+const STEP_OF_FREE: f64 = 0.5;
+
+/// Writes count as large from this mean number of blocks. Smaller ones are limited by requests, of
+/// which reading back takes few.
+const LARGE_BLOCKS: u64 = 3;
+/// Writes hardly merge if a pass stores at least this percentage of their payload.
+const UNMERGED_PERCENT: u64 = 75;
+/// A pass relies on the log if it reads at least this percentage of the payload back.
+const READ_BACK_PERCENT: u64 = 50;
+/// The limit on the charge, as a multiple of the cache. A pass evicts as it goes, so only half of the
+/// charge is cached at a time.
+const LIMIT_PER_CACHE_BYTE: u64 = 2;
+/// While the backlog shrinks towards the cache, the limit is this percentage of it. A pass then admits
+/// about three quarters of what it applies.
+const SHRINKING_PERCENT: u64 = 190;
+/// The rate with a cached backlog is judged after this many ticks.
+const TRIAL_TICKS: u64 = 50;
+/// A trial that has failed is repeated after this long. A cached backlog also grows again after this
+/// long, because only a large one shows whether the writes have begun to merge.
+const RETRY_MS: u64 = 30 * 60_000;
+
+/// What the writers and the disk did between the ends of two passes.
+#[derive(Clone, Copy, Debug, Default)]
+struct PassCost {
+    ticks: u64,
+    /// The ticks at which writers pressed the pass.
+    pressed_ticks: u64,
+    writes: u64,
+    payload_bytes: u64,
+    read_bytes: u64,
+    written_bytes: u64,
+}
+
+impl PassCost {
+    fn is_sustained(self) -> bool {
+        self.pressed_ticks * 3 >= self.ticks
+    }
+
+    fn suits_the_cache(self) -> bool {
+        self.is_sustained()
+            && self.writes > 0
+            && self.payload_bytes >= self.writes * LARGE_BLOCKS * BLOCK_BYTES as u64
+            && self.written_bytes * 100 >= self.payload_bytes * UNMERGED_PERCENT
+    }
+
+    fn reads_back(self) -> bool {
+        self.read_bytes * 100 >= self.payload_bytes * READ_BACK_PERCENT
+    }
+
+    fn bytes_per_tick(self) -> u64 {
+        self.payload_bytes / self.ticks.max(1)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Mode {
+    /// The backlog may fill the log, and does so at least until the given time.
+    WriteBack { until_ms: u64 },
+    /// The backlog shrinks to the cache, or is within it.
+    Cached {
+        /// The limit on the charge for the running pass.
+        limit: u64,
+        /// The rate of the last pass with a large backlog.
+        bytes_per_tick_before: u64,
+        until_ms: u64,
+    },
+}
+
+/// The size of a disk store's backlog.
+#[derive(Debug)]
+pub(crate) struct Backlog {
+    mode: Mode,
+    /// The limit on the charge that keeps the backlog in the cache.
+    cached_limit: u64,
+    takes_steps: bool,
+    cost: PassCost,
+}
+
+impl Backlog {
+    pub(super) fn new(cache_bytes: u64) -> Self {
+        Self {
+            mode: Mode::WriteBack { until_ms: 0 },
+            cached_limit: cache_bytes.saturating_mul(LIMIT_PER_CACHE_BYTE),
+            takes_steps: true,
+            cost: PassCost::default(),
+        }
+    }
+
+    /// Returns the limit on the charge by which writers are paced. Credits follow `unapplied_max`.
+    pub(super) fn limit(&self, unapplied_max: u64) -> u64 {
+        match self.mode {
+            Mode::WriteBack { .. } => unapplied_max,
+            Mode::Cached { limit, .. } => limit.min(unapplied_max),
+        }
+    }
+
+    /// Plans a pass that starts with this `usage` of the log, and this `charge`. Returns the fraction
+    /// of the log that it should cover, if it is a step.
+    pub(super) fn begin_pass(&mut self, usage: f64, charge: u64) -> Option<f64> {
+        if let Mode::Cached { limit, .. } = &mut self.mode {
+            *limit = self.cached_limit.max(charge / 100 * SHRINKING_PERCENT);
+        }
+        self.takes_steps = usage > if self.takes_steps { STEPS_UNTIL } else { STEPS_FROM };
+        self.takes_steps.then(|| (1.0 - usage).max(0.0) * STEP_OF_FREE / usage)
+    }
+
+    pub(super) fn count_writes(&mut self, (writes, blocks): (u64, u64)) {
+        self.cost.writes += writes;
+        self.cost.payload_bytes += blocks * BLOCK_BYTES as u64;
+    }
+
+    #[inline]
+    pub(crate) fn count_io(&mut self, purpose: IoPurpose, bytes: usize) {
+        match purpose {
+            IoPurpose::ApplyRead | IoPurpose::Readback => self.cost.read_bytes += bytes as u64,
+            IoPurpose::ApplyWrite | IoPurpose::ReadbackWrite => {
+                self.cost.written_bytes += bytes as u64
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn tick(&mut self, is_pressed: bool) {
+        self.cost.ticks += 1;
+        self.cost.pressed_ticks += u64::from(is_pressed);
+        // A burst after a lull must find the whole log.
+        if self.cost.ticks >= TRIAL_TICKS && !self.cost.is_sustained() && self.is_cached() {
+            self.mode = Mode::WriteBack { until_ms: 0 };
+        }
+    }
+
+    fn is_cached(&self) -> bool {
+        matches!(self.mode, Mode::Cached { .. })
+    }
+
+    /// Chooses the size of the backlog by the cost of the passes that have ended.
+    pub(super) fn end_pass(&mut self, now_ms: u64) {
+        let cost = self.cost;
+        if self.is_cached() && cost.ticks < TRIAL_TICKS {
+            return;
+        }
+        self.cost = PassCost::default();
+        let can_shrink = !self.takes_steps && self.cached_limit > UNPACED_BYTES_MAX;
+        self.mode = match self.mode {
+            Mode::WriteBack { until_ms }
+                if now_ms >= until_ms
+                    && can_shrink
+                    && cost.suits_the_cache()
+                    && cost.reads_back() =>
+            {
+                let (bytes_per_tick_before, until_ms) = (cost.bytes_per_tick(), now_ms + RETRY_MS);
+                Mode::Cached { limit: u64::MAX, bytes_per_tick_before, until_ms }
+            }
+            Mode::Cached { until_ms, .. } if now_ms >= until_ms || !cost.suits_the_cache() => {
+                Mode::WriteBack { until_ms: 0 }
+            }
+            Mode::Cached { limit, bytes_per_tick_before, .. }
+                if limit == self.cached_limit && cost.bytes_per_tick() < bytes_per_tick_before =>
+            {
+                Mode::WriteBack { until_ms: now_ms + RETRY_MS }
+            }
+            mode => mode,
+        };
+    }
+}
