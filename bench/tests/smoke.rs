@@ -131,6 +131,7 @@ fn cloud_machines_are_compared_with_one_disk() {
         "4k-randread-qd32, IOPS",
         "1m-read-qd8 after a snapshot, MB/s",
         "Sustained 4k-randwrite-qd256, IOPS",
+        "Sustained 16k-randwrite-qd16, IOPS",
         "pgbench, 16 clients, TPS",
     ] {
         assert!(table.get(row, "Ratio") > Some(0.0), "{table:?}");

@@ -1,5 +1,7 @@
 //! Three replicas with default settings on simulated machines, beside one such machine's disk.
 
+mod pages;
+
 use super::{Options, Scenario, Table, passes};
 use crate::fio::{Fio, Job, Length};
 use crate::nodes::{Nodes, defaults};
@@ -14,7 +16,7 @@ use std::path::Path;
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "machine",
     about: "Compare default nodes on simulated machines with one of their disks; needs root",
-    options: "rows=reads,snapshot,writes,pgbench machine seconds=10 area=4GiB pgbench_scale=70 \
+    options: "rows=reads,snapshot,writes,pages,pgbench machine seconds=10 area=4GiB pgbench_scale=70 \
               node_args",
     run,
 };
@@ -34,14 +36,16 @@ const MEMORY_BYTES_MIN: u64 = 192 << 20;
 
 fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
     let setup = Setup { machine: Some(options.machine), ..defaults() }.with(&options.node_args);
-    if options.rows.iter().any(|row| row != "pgbench") {
+    if options.rows.iter().any(|row| row != "pgbench" && row != "pages") {
         let dir = tempfile::tempdir_in(dir).map_err(Error::io("create a directory"))?;
         blocks(options, &Nodes::start(dir.path(), setup.clone(), None)?, table)?;
     }
-    match (options.wants("pgbench"), options.machine.hardware().cap) {
-        (true, Some(cap)) => pgbench(options, dir, setup, cap, table)?,
-        (true, None) => table.notes.push("pgbench needs a machine with a capped disk.".to_owned()),
-        (false, _) => {}
+    for row in ["pages", "pgbench"].into_iter().filter(|row| options.wants(row)) {
+        match (row, options.machine.hardware().cap) {
+            ("pages", Some(cap)) => pages::run(options, dir, setup.clone(), cap, table)?,
+            (_, Some(cap)) => pgbench(options, dir, setup.clone(), cap, table)?,
+            (_, None) => table.notes.push(format!("`{row}` needs a machine with a capped disk.")),
+        }
     }
     Ok(())
 }
