@@ -154,6 +154,11 @@ impl ApplyPass {
         self.phase == ApplyPhase::Idle
     }
 
+    #[cfg(test)]
+    pub(crate) fn is_step(&self) -> bool {
+        self.cut.position < self.marked
+    }
+
     /// Returns the last entry below the cut.
     pub(crate) fn upto(&self) -> EntryId {
         self.reach.upto

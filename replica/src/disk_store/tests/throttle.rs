@@ -125,3 +125,34 @@ fn a_hold_that_begins_between_two_writes_does_not_stall_them() {
     let end = writer.last + 8 * DEPTH;
     write_without_a_stall(&mut rig, &mut writer, |_, writer| writer.last >= end);
 }
+
+/// A second volume has a record that is never committed, which steps must carry forward.
+#[test]
+fn power_cuts_during_steps_lose_no_acknowledged_write() {
+    const STALLED: StripeId = StripeId::from_u128(6);
+    for seed in 0..3 {
+        let (mut rig, mut writer) = start(seed, 32);
+        let mut stalled = Writer::create(&mut rig, STALLED, 16);
+        stalled.write(&mut rig, 3, 1, 77);
+        let (mut acked, mut steps) = (Vec::new(), 0);
+        for life in 0..12 {
+            let first = writer.last + 1;
+            for _ in 0..20 + (seed + life) % 5 * 17 {
+                let before = rig.disk_store.apply_pass.start().position;
+                let is_step = rig.disk_store.apply_pass.is_step();
+                step(&mut rig, &mut writer);
+                steps += u64::from(is_step && rig.disk_store.apply_pass.start().position > before);
+            }
+            acked.extend(first..=rig.acked_lsn(VOLUME));
+            rig.crash();
+            writer = Writer::serve(&mut rig, VOLUME, 2 + life);
+        }
+        assert!(steps >= 3, "seed {seed} has {steps} steps");
+        // A later write to the same block may have survived without an acknowledgement.
+        for lsn in acked {
+            let found = writer.read(&mut rig, block_of(lsn), 1)[0];
+            assert!(found >= lsn && block_of(found) == block_of(lsn), "{found} for {lsn}");
+        }
+        assert_eq!(Writer::serve(&mut rig, STALLED, 2).read(&mut rig, 3, 1), [77]);
+    }
+}
