@@ -56,7 +56,7 @@ pub use status::{
 };
 pub use thread::ShardThread;
 
-use crate::core::{APPEND_BYTES_MAX, WINDOW_BYTES_MAX};
+use crate::core::WINDOW_BYTES_MAX;
 use holdfast_io::{BufPool, Disk};
 use holdfast_replica::{DiskStore, RecoveryReport};
 use holdfast_types::NodeId;
@@ -76,7 +76,7 @@ const SHUTDOWN_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// The maximum bytes queued for one peer. A returning replica may be sent the engine's whole window
 /// at once, and other messages need space beside it.
-const SEND_QUEUE_BYTES_MAX: usize = WINDOW_BYTES_MAX + 2 * APPEND_BYTES_MAX;
+const SEND_QUEUE_BYTES_MAX: usize = WINDOW_BYTES_MAX + WINDOW_BYTES_MAX / 8;
 
 /// The components of a shard. They are created on the shard's own thread, because buffers and disks
 /// cannot move between threads. All shards of a node must be given the same settings.

@@ -161,7 +161,7 @@ impl ShardCore {
 
     /// Limits the memory of the engines that start from now on, and of this shard's catch-ups.
     pub fn limit_memory(&mut self, engines: EngineMemory, catch_up_bytes: u64) {
-        self.server.limit_reads(engines.remote_reads.clone());
+        self.server.limit_replies(engines.replies.clone());
         self.memory = engines;
         self.server.limit_catch_ups(catch_up_bytes);
     }

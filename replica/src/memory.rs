@@ -76,15 +76,24 @@ impl MemoryClaim {
         })
     }
 
+    /// Whether the share is overdrawn, and this claim is a part of that. Holders that cannot give
+    /// way must stop growing then.
+    #[inline]
+    #[must_use]
+    pub fn is_overdrawn(&self) -> bool {
+        self.units > 0
+            && self.share.as_ref().is_some_and(|share| share.units.load(Relaxed) > share.units_max)
+    }
+
     /// Whether the share is overdrawn, and this claim has more than an equal part of it.
     #[inline]
     #[must_use]
     pub fn is_excessive(&self) -> bool {
-        self.units > 0
-            && self.share.as_ref().is_some_and(|share| {
-                share.units.load(Relaxed) > share.units_max
-                    && self.units * share.holders.load(Relaxed) > share.units_max
-            })
+        self.is_overdrawn()
+            && self
+                .share
+                .as_ref()
+                .is_some_and(|share| self.units * share.holders.load(Relaxed) > share.units_max)
     }
 }
 

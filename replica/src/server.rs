@@ -28,6 +28,7 @@ mod fence;
 mod inbound;
 mod messages;
 mod pulls;
+mod replies;
 mod source;
 mod stream;
 #[cfg(test)]
@@ -37,10 +38,10 @@ use self::{
     calls::{PendingCall, PendingCalls},
     credits::DiskCredits,
     pulls::Pulls,
+    replies::ReplyAccounts,
     source::SourceConn,
     stream::InboundStream,
 };
-use crate::MemoryShare;
 use crate::catchup::CatchUpProgress;
 use crate::disk_store::{DiskStore, Event};
 use crate::lease::SharedGranter;
@@ -123,7 +124,7 @@ pub struct ReplicaServer {
     disks: IdMap<DiskId, DiskCredits>,
     calls: PendingCalls,
     pulls: Pulls,
-    read_memory: MemoryShare,
+    replies: ReplyAccounts,
     /// Fencing outputs, which are delivered before everything in `out`.
     fenced: Vec<ServerOutput>,
     out: Vec<ServerOutput>,
@@ -165,17 +166,12 @@ impl ReplicaServer {
             disks: IdMap::default(),
             calls: PendingCalls::default(),
             pulls: Pulls::default(),
-            read_memory: MemoryShare::default(),
+            replies: ReplyAccounts::default(),
             fenced: Vec::new(),
             out: Vec::new(),
             spare: Vec::new(),
             listed: Vec::new(),
         }
-    }
-
-    /// Counts the reads of the streams that open from now on against `share`.
-    pub fn limit_reads(&mut self, share: MemoryShare) {
-        self.read_memory = share;
     }
 
     /// Registers a newly opened disk. Call this before answering any renewal and before any other
@@ -199,6 +195,7 @@ impl ReplicaServer {
             self.delete(report.stripe, disk_store, now_ms);
         }
         self.disks.remove(&disk_store.disk_id());
+        self.replies.remove_disk(disk_store.disk_id());
     }
 
     /// Closes the connections, ends the catch-up and drops the leases of a replica that is being

@@ -193,6 +193,16 @@ impl Network {
         control(&format!("link {} {bytes_per_s} {delay_us}", self.space(node)))
     }
 
+    /// Limits all that a real node receives to a `rate` of tc(8). A later call replaces the limit.
+    ///
+    /// # Errors
+    /// When tc fails.
+    pub fn limit_towards(&self, node: usize, rate: &str) -> Result<()> {
+        let shape =
+            format!("qdisc replace dev port{node} root tbf rate {rate} burst 256k latency 50ms");
+        tools::succeed(command!("tc", "-n", self.hub()).args(shape.split(' '))).map(drop)
+    }
+
     /// Sets the MTU of a node's interface, and that of its port on the bridge.
     ///
     /// # Errors

@@ -4,6 +4,9 @@
 //! write. The link's own task decodes incoming frames and passes them to a callback. The send queue
 //! is bounded in bytes and in time. A peer that does not read is disconnected, so it never blocks
 //! the shard.
+//!
+//! The queue has no memory budget of its own. Whoever queues a payload keeps it charged until it is
+//! sent, or else calls [`Link::drop_backlog`] (ADR 0138).
 
 use holdfast_io::{BufPool, net::Stream};
 use holdfast_wire::{Decoder, Frame, FrameError, KindSet, Record, SendQueue};
@@ -20,6 +23,9 @@ use tokio::io::{AsyncWriteExt as _, copy, sink};
 /// A peer that accepts no queued byte for this long is disconnected. The limit is longer than any
 /// pause of a healthy process, and shorter than what users would call an outage.
 pub const SEND_STALL_MS: u64 = 5000;
+/// What a link may still send after its charge has ended. It covers any number of control messages
+/// that a working connection collects.
+const UNCHARGED_BYTES_MAX: usize = 128 << 10;
 /// The maximum reads from one link before it yields to the shard's other tasks.
 const READS_PER_POLL_MAX: usize = 4;
 
@@ -145,7 +151,21 @@ impl Link {
     /// Closes the link immediately.
     pub fn kill(&self, why: String) {
         self.end.borrow_mut().get_or_insert(why);
+        if self.blocked.get() {
+            // The kernel would otherwise keep its part of the backlog.
+            self.stream.cutter().reset();
+        }
         self.wake();
+    }
+
+    /// Closes the link if payload is still queued, because nothing is charged for that any more.
+    /// A frame that is partly sent cannot be withdrawn, so the connection must end with it.
+    #[cold]
+    pub fn drop_backlog(&self) {
+        let bytes = self.queued_bytes();
+        if bytes > UNCHARGED_BYTES_MAX {
+            self.kill(format!("the connection is too slow: {bytes} queued bytes were dropped"));
+        }
     }
 
     /// Closes the link after its queue has been sent. Incoming frames are discarded from now on.
@@ -185,7 +205,6 @@ impl Link {
             self.kill(format!(
                 "the peer accepted no data for {SEND_STALL_MS} ms; {bytes} bytes are queued for it"
             ));
-            self.stream.cutter().reset();
         }
         self.watched.get()
     }
@@ -333,6 +352,18 @@ impl Link {
 mod tests {
     use super::*;
     use tokio::net::UnixStream;
+
+    #[tokio::test]
+    async fn only_a_link_with_a_backlog_ends_with_its_charge() {
+        for (bytes, is_closed) in [(1 << 10, false), (512 << 10, true)] {
+            let (near, _far) = UnixStream::pair().unwrap();
+            let (stream, outgoing) = (Stream::unix(near).unwrap(), PendingLinks::new(usize::MAX));
+            let link = Link::new(stream, BufPool::new(0), KindSet::META, outgoing.clone());
+            (0..16).for_each(|_| link.push(&Frame::Meta(vec![0; bytes])));
+            link.drop_backlog();
+            assert_eq!(link.is_closed(), is_closed, "frames of {bytes} bytes");
+        }
+    }
 
     #[tokio::test]
     async fn only_a_link_whose_socket_stays_full_is_closed() {

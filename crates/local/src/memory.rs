@@ -17,7 +17,7 @@ struct Shares {
     unapplied: u64,
     map_caches: u64,
     unwritten: u64,
-    remote_reads: u64,
+    replies: u64,
     windows: u64,
     catch_ups: u64,
     tracking: u64,
@@ -33,7 +33,7 @@ const SHARES: Shares = Shares {
     unapplied: 128,
     map_caches: 64,
     unwritten: 32,
-    remote_reads: 8,
+    replies: 8,
     windows: 128,
     catch_ups: 32,
     tracking: 8,
@@ -111,9 +111,11 @@ impl MemoryBudget {
     pub fn for_engines(self) -> EngineMemory {
         EngineMemory {
             windows: self.on_demand(SHARES.windows),
+            // These are the clients' own buffers, except for those of clients that have left.
+            uncommitted: self.on_demand(SHARES.clients / 2),
             version_caches: self.on_demand(SHARES.version_caches),
             taps: self.on_demand(SHARES.taps),
-            remote_reads: self.on_demand(SHARES.remote_reads),
+            replies: self.on_demand(SHARES.replies),
         }
     }
 
@@ -202,7 +204,7 @@ mod tests {
             unapplied,
             map_caches,
             unwritten,
-            remote_reads,
+            replies,
             windows,
             catch_ups,
             tracking,
@@ -217,7 +219,7 @@ mod tests {
             unapplied,
             map_caches,
             unwritten,
-            remote_reads,
+            replies,
             windows,
             catch_ups,
             tracking,

@@ -20,6 +20,8 @@ pub(crate) struct PayloadReceiver {
     /// The number of blocks in each piece.
     blocks: Vec<u16>,
     filling: VecDeque<BufMut>,
+    /// The size of the buffers that this frame has got so far.
+    allocated: usize,
     /// Bytes received.
     filled: usize,
     /// The first incomplete piece, and the bytes that it has received.
@@ -41,12 +43,17 @@ impl PayloadReceiver {
         self.crcs.len() * BLOCK_BYTES
     }
 
-    /// Allocates a buffer for each expected piece.
-    pub(crate) fn begin(&mut self, pool: &BufPool) {
-        assert!(self.filling.is_empty());
-        (self.filled, self.cursor) = (0, (0, 0));
-        let pieces = self.blocks.drain(..);
-        self.filling.extend(pieces.map(|blocks| pool.alloc(usize::from(blocks) * BLOCK_BYTES)));
+    /// Allocates buffers for at least the next `bytes` of the payload. The rest follows as the data
+    /// arrives, so a slow or dead sender occupies little more than it has sent.
+    #[inline]
+    pub(crate) fn allocate(&mut self, pool: &BufPool, bytes: usize) {
+        while self.allocated < self.filled + bytes
+            && let Some(blocks) = self.blocks.get(self.filling.len())
+        {
+            let piece_bytes = usize::from(*blocks) * BLOCK_BYTES;
+            self.filling.push_back(pool.alloc(piece_bytes));
+            self.allocated += piece_bytes;
+        }
     }
 
     /// Resets the receiver for the next frame.
@@ -54,7 +61,7 @@ impl PayloadReceiver {
         self.crcs.clear();
         self.blocks.clear();
         self.filling.clear();
-        (self.filled, self.cursor) = (0, (0, 0));
+        (self.allocated, self.filled, self.cursor) = (0, 0, (0, 0));
     }
 
     pub(crate) fn missing(&self) -> usize {

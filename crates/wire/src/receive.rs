@@ -21,8 +21,9 @@ const LARGE_BYTES: usize = 16 << 10;
 /// The bytes that a read may take beyond a large payload. They suffice for headers and bodies, but
 /// not for data.
 const READ_AHEAD_BYTES: usize = 1 << 10;
-/// The maximum number of payload buffers that one read fills. They hold up to 4 MiB, which is more
-/// than a socket buffers.
+/// The payload that gets its buffers before it has arrived, and that one read can therefore take.
+const ALLOCATE_AHEAD_BYTES: usize = 1 << 20;
+/// The maximum number of payload buffers that one read fills.
 const PIECES_MAX: usize = 16;
 /// The maximum number of record lists that are kept for reuse. One read brings about this many
 /// appends.
@@ -115,6 +116,7 @@ impl Decoder {
 
     /// Continues the partial frame, and returns it once its payload is complete and verified.
     fn receive_payload(&mut self) -> Result<Option<Frame>, FrameError> {
+        self.payload.allocate(&self.pool, self.end - self.start + ALLOCATE_AHEAD_BYTES);
         self.fill();
         if self.payload.missing() > 0 {
             return Ok(None);
@@ -164,7 +166,6 @@ impl Decoder {
             return Ok(Some(frame));
         }
         self.partial = Some(frame);
-        self.payload.begin(&self.pool);
         self.receive_payload()
     }
 

@@ -97,6 +97,18 @@ fn decode(kinds: KindSet, bytes: &[u8]) -> (Vec<Frame>, Result<(), FrameError>) 
 }
 
 #[test]
+fn a_large_payload_gets_its_buffers_as_it_arrives() {
+    let result = Ok((0..32).map(|seed| blocks(seed, LARGE)).collect());
+    let bytes = bytes_of(&Frame::FromReplica(FromReplica::ReadDone { tag: StreamTag(1), result }));
+    let heap = BufPool::new(0);
+    let mut decoder = Decoder::new(heap.clone(), ALL);
+    let (first, rest) = bytes.split_at(512 << 10);
+    assert!(feed(&mut decoder, first, || usize::MAX).0.is_empty());
+    assert!(heap.stats().overflow_bytes <= 2 << 20, "{:?}", heap.stats());
+    assert!(bytes_of(&feed(&mut decoder, rest, || usize::MAX).0[0]) == bytes);
+}
+
+#[test]
 fn every_message_survives_a_round_trip() {
     let mut seen = Vec::new();
     for frame in samples() {

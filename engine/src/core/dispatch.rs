@@ -260,8 +260,8 @@ impl EngineCore {
 
     fn trim(&mut self) {
         let slow = self.committer().trim();
-        // Appends in flight to a slow member arrive before the new fence, so its promise reports
-        // which of them it received.
+        // Appends in flight to a slow member arrive before the new fence or never, so its promise
+        // reports which of them it received.
         self.refence(slow);
     }
 

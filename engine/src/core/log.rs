@@ -24,8 +24,11 @@ pub const WINDOW_RECORDS_MAX: usize = 4 * UNCOMMITTED_RECORDS_MAX as usize;
 #[derive(Debug)]
 pub(super) struct Log {
     window: LogWindow,
-    /// The committed payload in the window. The rest counts against the budget of its clients.
+    /// The committed payload in the window.
     claim: MemoryClaim,
+    /// The uncommitted payload. Its clients are charged for it too, but only until they leave or
+    /// time out.
+    uncommitted_claim: MemoryClaim,
     commit: Lsn,
     /// The records up to here are committed, and the volume's minimum number of members has stored
     /// them. It trails `commit` only while a commit quorum is smaller than that minimum.
@@ -46,6 +49,7 @@ impl Log {
         Self {
             window: LogWindow::new(Lsn::ZERO),
             claim: MemoryClaim::default(),
+            uncommitted_claim: MemoryClaim::default(),
             commit: Lsn::ZERO,
             acknowledged: Lsn::ZERO,
             uncommitted_bytes: 0,
@@ -57,8 +61,8 @@ impl Log {
         }
     }
 
-    pub(super) fn share_memory(&mut self, claim: MemoryClaim) {
-        self.claim = claim;
+    pub(super) fn share_memory(&mut self, committed: MemoryClaim, uncommitted: MemoryClaim) {
+        (self.claim, self.uncommitted_claim) = (committed, uncommitted);
     }
 
     pub(super) fn window(&self) -> &LogWindow {
@@ -138,6 +142,7 @@ impl Log {
         let records = self.last().get() - self.commit.get();
         records < UNCOMMITTED_RECORDS_MAX
             && self.uncommitted_bytes + bytes as usize <= UNCOMMITTED_BYTES_MAX
+            && (bytes == 0 || !self.uncommitted_claim.is_overdrawn())
     }
 
     pub(super) fn has_capacity_for_discard(&self) -> bool {
@@ -149,6 +154,7 @@ impl Log {
         let lsn = self.last().next();
         let record = Record { lsn, epoch, op };
         self.uncommitted_bytes += payload_bytes(&record);
+        self.uncommitted_claim.set(self.uncommitted_bytes);
         if let RecordOp::Discard { range } = &record.op {
             self.uncommitted_discard_blocks += range.count;
         }
@@ -179,6 +185,7 @@ impl Log {
                 RecordOp::Write { .. } | RecordOp::EpochStart | RecordOp::Resize { .. } => {}
             }
         }
+        self.uncommitted_claim.set(self.uncommitted_bytes);
         self.commit = held;
         from
     }
@@ -212,6 +219,7 @@ impl Log {
     /// Drops all records from the window.
     pub(super) fn close(&mut self) {
         self.window = LogWindow::new(self.last());
+        self.uncommitted_claim.set(0);
         self.update_claim();
     }
 

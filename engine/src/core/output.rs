@@ -3,8 +3,8 @@
 use super::{EngineCommand, MEMBERS_MAX};
 use holdfast_wire::Record;
 
-/// The maximum number of pooled lists. A turn typically needs one per member.
-const SPARE_MAX: usize = MEMBERS_MAX as usize;
+/// The maximum number of pooled lists. A turn needs one per member for each MiB that it sends.
+const SPARE_MAX: usize = 8 * MEMBERS_MAX as usize;
 
 #[derive(Default)]
 pub(super) struct CommandBuffer {

@@ -15,8 +15,8 @@ use holdfast_wire::{Ack, Append, Credits, Record, RecordOp};
 use std::time::Duration;
 
 /// The maximum payload of an append with more than one record. It bounds the frame that a remote
-/// member must receive in one piece.
-pub const APPEND_BYTES_MAX: usize = 8 << 20;
+/// member must receive in one piece, and which each of its streams holds without a charge.
+pub const APPEND_BYTES_MAX: usize = 1 << 20;
 
 /// The payload that a snapshot record counts as. This limits the labels in an append to 256 KiB,
 /// because they travel in the frame's body, which has a lower limit than its payload.

@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_link::Link;
 use holdfast_types::{Epoch, StripeId};
-use holdfast_wire::Frame;
+use holdfast_wire::{Frame, ToReplica};
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
@@ -75,7 +75,13 @@ impl VolumeRuntime {
 
     /// Queues a frame, which is sent with the turn's other output.
     pub(super) fn send(&self, member: MemberId, frame: &Frame) {
-        self.with_link(member, |link| link.push(frame));
+        self.with_link(member, |link| {
+            // The window is charged for queued appends only while their stream session lasts.
+            if matches!(frame, Frame::ToReplica(ToReplica::Fence(..))) {
+                link.drop_backlog();
+            }
+            link.push(frame);
+        });
     }
 
     /// Ends the stream to a member.

@@ -84,7 +84,11 @@ impl ShardIo for RuntimeIo<'_> {
     }
 
     fn close(&mut self, conn: ConnId, reason: String) {
-        self.inner.inbound.with_link(conn, |link| link.finish(reason));
+        self.inner.inbound.with_link(conn, |link| {
+            // The server has released the charge for this connection's replies.
+            link.drop_backlog();
+            link.finish(reason);
+        });
     }
 
     fn recycle(&mut self, conn: ConnId, records: Vec<Record>) {

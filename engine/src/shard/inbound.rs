@@ -109,8 +109,7 @@ impl ShardCore {
                 ServerInput::Message(
                     _,
                     ToReplica::Append(_) | ToReplica::Commit(_) | ToReplica::Read { .. },
-                )
-                | ServerInput::Unsent(..) => PendingWork::Writes,
+                ) => PendingWork::Writes,
                 _ => PendingWork::More,
             };
             self.take_arrival(arrival, now.boot_ms, io);

@@ -204,15 +204,20 @@ impl RelayCore {
     }
 
     /// Fails the requests whose I/O timeout has expired. The timeout runs from the later of the
-    /// request's arrival and `lost_at`, when the engine became unreachable.
+    /// request's arrival and `lost_at`, when the engine became unreachable. It also drops the
+    /// requests of clients that have left, because nothing is charged for their payload.
     pub(super) fn expire(&mut self, now: Instant, lost_at: Instant) {
         for slot in 0..self.requests.len() {
             let Some(flight) = &self.requests[slot] else { continue };
             let since = flight.arrived.max(lost_at);
-            if flight.io_timeout.is_some_and(|io_timeout| now.duration_since(since) >= io_timeout) {
+            if flight.session.is_closed() {
+                self.forget(slot);
+            } else if flight.io_timeout.is_some_and(|limit| now.duration_since(since) >= limit) {
                 self.answer(slot, Err(BlockError::TimedOut));
-                self.queue.retain(|waits| *waits != slot);
+            } else {
+                continue;
             }
+            self.queue.retain(|waits| *waits != slot);
         }
     }
 

@@ -331,6 +331,19 @@ fn requests_with_a_timeout_expire_while_disconnected() {
 }
 
 #[test]
+fn requests_of_a_closed_session_do_not_wait_for_a_connection() {
+    let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
+    let (session, now) = (Rc::new(Session::new(SessionId(1))), Instant::now());
+    let op = Op::Discard { offset: 0, len: 4096 };
+    core.submit(&session, Request { tag: 1, context: Context::new(now, None), op });
+    core.expire(now, now);
+    assert!(!core.is_idle());
+    session.close();
+    core.expire(now, now);
+    assert!(core.is_idle());
+}
+
+#[test]
 fn requests_of_a_closed_session_are_not_forwarded() {
     let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
     let sessions = [1, 2].map(|id| Rc::new(Session::new(SessionId(id))));

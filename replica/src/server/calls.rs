@@ -1,6 +1,6 @@
 //! Tracks outstanding calls to the disk stores, so that each answer reaches its requester.
 
-use super::{ConnId, ReplicaKey};
+use super::{ConnId, ReplicaKey, replies::AccountKey};
 use crate::disk_store::{Event, Tag};
 use holdfast_types::{BlockRange, IdMap, StripeId};
 use holdfast_wire::{StreamSession, StreamTag};
@@ -22,7 +22,8 @@ pub(super) enum PendingCall {
     Read {
         conn: ConnId,
         tag: StreamTag,
-        bytes: u64,
+        /// The account that is charged, and the number of bytes.
+        charged: (AccountKey, u64),
     },
     Status {
         conn: ConnId,
@@ -37,6 +38,7 @@ pub(super) enum PendingCall {
     /// A request from a remote replica that is catching up from this one.
     Question {
         conn: ConnId,
+        charged: (AccountKey, u64),
     },
     /// A call by a local catch-up. `reserved` is the range for which it requests space, if any.
     Pull {

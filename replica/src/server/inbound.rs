@@ -26,13 +26,7 @@ impl ReplicaServer {
         disk_store: &DiskStore,
     ) -> Result<(), Refusal> {
         self.may_open(stripe, replica, disk_store)?;
-        let stream = InboundStream::new(
-            stripe,
-            replica,
-            disk_store.disk_id(),
-            from,
-            self.read_memory.claim(),
-        );
+        let stream = InboundStream::new(stripe, replica, disk_store.disk_id(), from);
         self.add(conn, AcceptedConn::Stream(Box::new(stream)));
         Ok(())
     }
@@ -82,9 +76,16 @@ impl ReplicaServer {
         assert!(before.is_none(), "{conn:?} is already open");
     }
 
+    /// Unregisters a connection, and releases the memory of its replies.
+    pub(super) fn remove(&mut self, conn: ConnId) -> Option<AcceptedConn> {
+        let mut removed = self.conns.remove(&conn)?;
+        self.replies.close(removed.charge());
+        Some(removed)
+    }
+
     /// Cleans up after an inbound connection has closed.
     pub fn close(&mut self, conn: ConnId, disk_store: &mut DiskStore, now_ms: u64) {
-        match self.conns.remove(&conn) {
+        match self.remove(conn) {
             None | Some(AcceptedConn::Source(_)) => {}
             Some(AcceptedConn::Stream(stream)) => {
                 let replica_key = (stream.disk, stream.stripe);
@@ -209,10 +210,11 @@ impl ReplicaServer {
         self.offer_pulls(disk_store, now_ms);
     }
 
-    /// Updates the streams that are low on credits, since other writers may have released space.
+    /// Updates the connections that are low on credits or memory, since others may have released some.
     /// Call this for each disk along with [`Self::tick`].
     pub fn review(&mut self, disk_store: &mut DiskStore, now_ms: u64) {
         self.review_loans(disk_store, now_ms);
+        self.review_replies(disk_store);
         let conns = self.watched_on(disk_store.disk_id(), now_ms);
         for conn in &conns {
             if self.stream(*conn).is_some_and(|stream| stream.balance.is_short()) {
@@ -263,8 +265,8 @@ impl ReplicaServer {
             (PendingCall::Truncate { conn, session }, Event::Truncated { result, .. }) => {
                 self.truncated(conn, session, result);
             }
-            (PendingCall::Read { conn, tag, bytes }, Event::Read { tag: call, result }) => {
-                self.read_done(conn, tag, call, bytes, result, disk_store);
+            (PendingCall::Read { conn, tag, charged }, Event::Read { tag: call, result }) => {
+                self.read_done(conn, tag, call, charged, result, disk_store);
             }
             (PendingCall::Status { conn, tag }, Event::Status { tag: call, result }) => {
                 self.status_done(conn, tag, call, result);
@@ -275,7 +277,10 @@ impl ReplicaServer {
             ) => {
                 self.reserved(conn, tag, call, granted, (stripe, range), disk_store, now_ms);
             }
-            (PendingCall::Question { conn }, answer) => self.source_answers(conn, answer),
+            (PendingCall::Question { conn, charged }, answer) => {
+                self.source_answers(conn, answer);
+                self.finish_request(conn, charged, disk_store);
+            }
             (PendingCall::Pull { replica_key, number, reserved }, answer) => {
                 self.pull_answered(replica_key, number, reserved, answer, disk_store, now_ms);
             }

@@ -1,7 +1,8 @@
 //! Handles the requests on an engine's replication stream, and sends the replies.
 
 use super::{
-    ConnId, PendingCall, ReplicaServer,
+    AcceptedConn, ConnId, PendingCall, ReplicaServer,
+    replies::AccountKey,
     stream::{FencePhase, RequestKey, WaitingRead},
 };
 use crate::disk_store::{DiskStore, Extents, ReadError, ReadSegments, Tag};
@@ -224,34 +225,24 @@ impl ReplicaServer {
         tag
     }
 
-    /// Counts the replies that wait for a full connection against the stream's reads. After a nonzero
-    /// report, the driver must report zero once the connection accepts replies again.
-    pub fn unsent(&mut self, conn: ConnId, bytes: u64, disk_store: &mut DiskStore) {
-        let Some(stream) = self.stream(conn) else { return };
-        stream.unsent_bytes = bytes;
-        stream.claim_held_bytes();
-        self.start_reads(conn, disk_store);
-    }
-
-    fn start_reads(&mut self, conn: ConnId, disk_store: &mut DiskStore) {
+    /// Starts a stream's queued reads, as far as there is memory for their replies.
+    pub(super) fn start_reads(&mut self, conn: ConnId, disk_store: &mut DiskStore) {
         loop {
-            let Some(stream) = self.stream(conn) else { return };
+            let Some(AcceptedConn::Stream(stream)) = self.conns.get_mut(&conn) else { return };
             let Some(WaitingRead { auth_only, tag, at, range }) = stream.reads.front().copied()
             else {
                 return;
             };
-            let bytes = range.bytes();
-            let held = stream.held_bytes();
-            let is_full = held + bytes > READ_BYTES_MAX || stream.read_memory.is_excessive();
-            if held > 0 && is_full {
+            let (bytes, held) = (range.bytes(), stream.charge.held_bytes());
+            let is_full = held > 0 && held + bytes > READ_BYTES_MAX;
+            if is_full || !self.replies.start(conn, &mut stream.charge, bytes) {
                 return;
             }
             stream.reads.pop_front();
-            stream.read_bytes += bytes;
-            stream.claim_held_bytes();
+            let charged = (stream.charge.key, bytes);
             let (stripe, epoch) = (stream.stripe, stream.epoch);
             let call =
-                self.call(conn, RequestKey::Read(tag), PendingCall::Read { conn, tag, bytes });
+                self.call(conn, RequestKey::Read(tag), PendingCall::Read { conn, tag, charged });
             match auth_only {
                 true => disk_store.read_auth(call, stripe, epoch, at, range),
                 false => disk_store.read(call, stripe, epoch, at, range),
@@ -275,22 +266,15 @@ impl ReplicaServer {
         conn: ConnId,
         tag: StreamTag,
         call: Tag,
-        bytes: u64,
+        charged: (AccountKey, u64),
         result: Result<ReadSegments, ReadError>,
         disk_store: &mut DiskStore,
     ) {
-        let is_awaited = self.take_pending(conn, RequestKey::Read(tag), call);
-        let Some(stream) = self.stream(conn) else { return };
-        stream.read_bytes -= bytes;
-        if stream.unsent_bytes > 0 {
-            // The reply joins the backlog, and the driver reports again only when that moves.
-            stream.unsent_bytes += bytes;
-        }
-        stream.claim_held_bytes();
-        if is_awaited {
+        if self.take_pending(conn, RequestKey::Read(tag), call) {
             let result = result.map_err(failure);
             self.send(conn, FromReplica::ReadDone { tag, result });
         }
+        self.finish_request(conn, charged, disk_store);
         self.start_reads(conn, disk_store);
     }
 

@@ -1,8 +1,11 @@
 //! The source side of a catch-up. A remote replica sends one request at a time, and the disk store
 //! answers it.
 
-use super::{AcceptedConn, ConnId, PendingCall, ReplicaServer, ServerOutput};
-use crate::disk_store::{DiskStore, Event, FillPass};
+use super::{
+    AcceptedConn, ConnId, PendingCall, ReplicaServer, ServerOutput,
+    replies::{AccountKey, ReplyCharge},
+};
+use crate::disk_store::{DiskStore, DiskStoreOptions, Event, FillPass};
 use holdfast_types::{DiskId, Epoch, Lsn, NodeId, SLOT_BLOCKS, StripeId};
 use holdfast_wire::{
     Refusal,
@@ -28,11 +31,15 @@ pub(super) struct SourceConn {
     settle: Lsn,
     /// Whether a request is outstanding.
     asked: bool,
+    /// That request, while it waits for memory.
+    waiting: Option<CatchUpRequest>,
+    pub(super) charge: ReplyCharge,
 }
 
 impl SourceConn {
     pub(super) fn new(stripe: StripeId, disk: DiskId, from: NodeId, protocol: u16) -> Self {
-        Self { stripe, disk, from, protocol, settle: LSN_MAX, asked: false }
+        let charge = ReplyCharge::new(AccountKey { peer: from, disk, is_catch_up: true });
+        Self { stripe, disk, from, protocol, settle: LSN_MAX, asked: false, waiting: None, charge }
     }
 }
 
@@ -42,7 +49,7 @@ impl ReplicaServer {
         let same = |conn: &AcceptedConn| matches!(conn, AcceptedConn::Source(source) if source.stripe == stripe && source.from == from);
         let older = self.conns.iter().find(|(_, conn)| same(conn)).map(|(id, _)| *id);
         if let Some(older) = older {
-            self.conns.remove(&older);
+            self.remove(older);
             self.out.push(ServerOutput::Close(
                 older,
                 "a newer connection has replaced this one".into(),
@@ -115,7 +122,25 @@ impl ReplicaServer {
             let none = CatchUpResponse::Records { records, prev_epoch, commit };
             return self.out.push(ServerOutput::Answer(conn, none));
         }
-        let tag = self.calls.add(PendingCall::Question { conn });
+        source.waiting = Some(question);
+        self.start_question(conn, disk_store);
+    }
+
+    /// Passes a connection's request to the disk store, if there is memory for the largest answer.
+    pub(super) fn start_question(&mut self, conn: ConnId, disk_store: &mut DiskStore) {
+        let Some(AcceptedConn::Source(source)) = self.conns.get_mut(&conn) else { return };
+        let Some(question) = source.waiting.clone() else { return };
+        let bytes = match question {
+            CatchUpRequest::Open { .. } => 0,
+            _ => DiskStoreOptions::SLOTS_BYTES as u64,
+        };
+        if !self.replies.start(conn, &mut source.charge, bytes) {
+            return;
+        }
+        source.waiting = None;
+        let (stripe, is_legacy) = (source.stripe, source.protocol < PARTIAL_SLOTS_SINCE);
+        let charged = (source.charge.key, bytes);
+        let tag = self.calls.add(PendingCall::Question { conn, charged });
         match question {
             CatchUpRequest::Open { above, settle } => {
                 disk_store.source_open(tag, stripe, above, settle)

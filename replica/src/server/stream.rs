@@ -1,7 +1,9 @@
 //! The state of one replication stream from a remote engine to a local replica.
 
-use super::credits::StreamCredits;
-use crate::MemoryClaim;
+use super::{
+    credits::StreamCredits,
+    replies::{AccountKey, ReplyCharge},
+};
 use crate::disk_store::Tag;
 use holdfast_types::{BlockRange, DiskId, Epoch, Generation, Lsn, NodeId, ReplicaId, StripeId};
 use holdfast_wire::{StreamSession, StreamTag};
@@ -41,7 +43,7 @@ pub(super) enum RequestKey {
     Reserve(StreamTag),
 }
 
-/// A read that is queued behind the stream's limit on bytes in flight.
+/// A read that is queued until there is memory for its reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitingRead {
     /// Whether only authentication metadata is requested.
@@ -71,22 +73,12 @@ pub(super) struct InboundStream {
     /// The outstanding requests, each with its disk store tag once it has been submitted.
     pub(super) asked: HashMap<RequestKey, Option<Tag>>,
     pub(super) reads: VecDeque<WaitingRead>,
-    /// Bytes of reads in progress in the disk store.
-    pub(super) read_bytes: u64,
-    /// Bytes of replies that the driver has reported as waiting for the connection.
-    pub(super) unsent_bytes: u64,
-    pub(super) read_memory: MemoryClaim,
+    pub(super) charge: ReplyCharge,
     pub(super) balance: StreamCredits,
 }
 
 impl InboundStream {
-    pub(super) fn new(
-        stripe: StripeId,
-        replica: ReplicaId,
-        disk: DiskId,
-        from: NodeId,
-        read_memory: MemoryClaim,
-    ) -> Self {
+    pub(super) fn new(stripe: StripeId, replica: ReplicaId, disk: DiskId, from: NodeId) -> Self {
         Self {
             stripe,
             replica,
@@ -100,20 +92,9 @@ impl InboundStream {
             blocks: 0,
             asked: HashMap::new(),
             reads: VecDeque::new(),
-            read_bytes: 0,
-            unsent_bytes: 0,
-            read_memory,
+            charge: ReplyCharge::new(AccountKey { peer: from, disk, is_catch_up: false }),
             balance: StreamCredits::default(),
         }
-    }
-
-    /// Returns the memory that the stream's reads hold, from their start until their replies are sent.
-    pub(super) fn held_bytes(&self) -> u64 {
-        self.read_bytes + self.unsent_bytes
-    }
-
-    pub(super) fn claim_held_bytes(&mut self) {
-        self.read_memory.set(self.held_bytes() as usize);
     }
 
     pub(super) fn is(&self, phase: FencePhase) -> bool {

@@ -5,5 +5,6 @@ mod fences;
 mod input;
 mod pulls;
 mod reads;
+mod replies;
 pub(crate) mod rig;
 mod sources;

@@ -10,4 +10,5 @@ mod limit;
 mod machines;
 mod memory;
 mod resized;
+mod slow_links;
 mod space_reclaim;

@@ -8,6 +8,7 @@
 
 use super::{
     Address, ShutdownHandle,
+    segments::limit_unsent,
     silence::silence,
     tls::{self, TlsSession},
     writable::WritableWatch,
@@ -109,13 +110,14 @@ impl Stream {
         Self::tcp(holdfast_dial::connect_with(address, limits, segments.preparation()).await?)
     }
 
-    /// Wraps a TCP connection. It disables Nagle's algorithm, and enables keepalive, which detects
-    /// a dead idle peer within 35 seconds.
+    /// Wraps a TCP connection. It disables Nagle's algorithm, limits the unsent data in the kernel, and
+    /// enables keepalive, which detects a dead idle peer within 35 seconds.
     ///
     /// # Errors
     /// A socket option could not be set, or the reactor refused the socket.
     pub fn tcp(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
+        limit_unsent(&stream);
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE)?;
         sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;

@@ -387,6 +387,28 @@ fn the_windows_of_a_node_share_one_limit() {
 }
 
 #[test]
+fn writes_that_wait_for_a_quorum_share_one_limit_and_stall_no_other_volume() {
+    let memory = EngineMemory { uncommitted: MemoryShare::new(8 << 20), ..EngineMemory::default() };
+    let mut rigs = [(); 8].map(|()| {
+        let mut rig = TestEngine::serving(3);
+        rig.core.share_memory(&memory);
+        rig.write(0, 0, 8 << 20, 1);
+        (0..3).for_each(|member| rig.credits(member, PLENTY));
+        rig.turn();
+        rig
+    });
+    let bytes: usize = rigs.iter().map(|rig| rig.core.log.window().bytes()).sum();
+    assert!((8 << 20..=10 << 20).contains(&bytes), "{bytes}");
+    let last = &mut rigs[7];
+    for lsn in 12..12 + 32 {
+        assert_eq!(last.core.log.last().get(), lsn);
+        last.acks([0, 1, 2], lsn);
+        last.turn();
+    }
+    assert!(last.core.requests.are_drained());
+}
+
+#[test]
 fn an_engine_is_idle_once_it_has_nothing_to_send() {
     let mut rig = TestEngine::serving(3);
     rig.tick(COMMIT_NOTICE_AFTER);

@@ -103,12 +103,12 @@ fn reads_beyond_the_byte_limit_are_queued_and_complete() {
     let reads = 3 * fit + 1;
     for tag in 0..reads {
         rig.send(1, read(tag, 0, range(0, blocks)));
-        let in_flight = rig.server.stream(ConnId(1)).unwrap().read_bytes;
+        let in_flight = rig.server.stream(ConnId(1)).unwrap().charge.reading_bytes;
         assert_eq!(in_flight, each * (tag + 1).min(fit), "the remaining reads are queued");
     }
     let outputs = rig.replies();
     assert_eq!(outputs.len() as u64, reads);
-    assert_eq!(rig.server.stream(ConnId(1)).unwrap().read_bytes, 0);
+    assert_eq!(rig.server.stream(ConnId(1)).unwrap().charge.reading_bytes, 0);
     assert!(rig.server.stream(ConnId(1)).unwrap().asked.is_empty());
 }
 
@@ -153,7 +153,7 @@ fn a_new_fence_drops_outstanding_requests() {
     rig.send(1, ToReplica::Fence(super::rig::fence(5, A), StreamSession(2)));
     assert_matches!(rig.replies().as_slice(), [Send(_, Promised(Ok(_)))]);
     assert_eq!(rig.disk_store.credits().slots, before);
-    assert_eq!(rig.server.stream(ConnId(1)).unwrap().read_bytes, 0);
+    assert_eq!(rig.server.stream(ConnId(1)).unwrap().charge.reading_bytes, 0);
     rig.send(1, read(1, 0, range(0, 8)));
     assert_eq!(rig.replies().len(), 1);
 }
@@ -176,28 +176,4 @@ fn a_truncation_is_answered_once_it_is_durable() {
     rig.send(1, truncate(u64::MAX));
     assert_matches!(rig.replies().as_slice(), [Send(_, Truncated(Ok(())))]);
     assert_eq!(rig.disk_store.volume_report(VOLUME).unwrap().last_lsn, Lsn::new(1));
-}
-
-#[test]
-fn reads_beyond_the_share_of_memory_run_one_at_a_time() {
-    let (mut rig, _) = TestNode::attached();
-    rig.server.stream(ConnId(1)).unwrap().read_memory = crate::MemoryShare::new(0).claim();
-    for tag in 0..3 {
-        rig.send(1, read(tag, 0, range(0, BLOCKS)));
-    }
-    assert_eq!(rig.server.stream(ConnId(1)).unwrap().reads.len(), 2);
-    assert_eq!(rig.replies().len(), 3);
-}
-
-#[test]
-fn unsent_replies_hold_back_further_reads() {
-    let (mut rig, _) = TestNode::attached();
-    rig.server.stream(ConnId(1)).unwrap().read_memory = crate::MemoryShare::new(0).claim();
-    for tag in 0..3 {
-        rig.send(1, read(tag, 0, range(0, BLOCKS)));
-    }
-    rig.server.unsent(ConnId(1), 1, &mut rig.disk_store);
-    assert_eq!(rig.replies().len(), 1);
-    rig.server.unsent(ConnId(1), 0, &mut rig.disk_store);
-    assert_eq!(rig.replies().len(), 2);
 }

@@ -195,9 +195,10 @@ impl Kernel {
                 self.files[file].timeout = Some(seconds + us * MICROSECOND).filter(|it| *it > 0);
             }
             // There is no TIME_WAIT and no delay by Nagle's algorithm. Only the clients of buckets set
-            // the timeout, and their requests have deadlines too.
+            // the timeout, and their requests have deadlines too. Send buffers have a fixed size.
             (SOL_SOCKET, libc::SO_REUSEADDR)
-            | (IPPROTO_TCP, libc::TCP_NODELAY | libc::TCP_USER_TIMEOUT) => {}
+            | (IPPROTO_TCP, libc::TCP_NODELAY | libc::TCP_USER_TIMEOUT | libc::TCP_NOTSENT_LOWAT) =>
+                {}
             _ => return Err(Halt::Unsupported),
         }
         Ok(0)

@@ -245,8 +245,11 @@ impl World {
             siblings: self.params.shards - 1,
             granter: SharedGranter::new(machine.id, self.params.lease_ms, now_ms),
         };
-        let core =
+        let mut core =
             Shards::new(&config, opened.into_iter().map(|(store, _)| store).collect(), now_ms);
+        if self.params.is_short_of_memory {
+            core.withhold_memory();
+        }
         let up_ns = machine.drives.iter().map(|drive| drive.disk.now_ns()).max();
         // The process starts from the current catalogue, and its view may go stale afterwards.
         let view = Rc::clone(self.metadata.catalogue());

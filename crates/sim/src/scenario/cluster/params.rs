@@ -21,6 +21,8 @@ const RELAYS_PERCENT: u32 = 25;
 const LIMITED_PERCENT: u32 = 15;
 /// The percentage of clusters with relays in which clients identify their connections.
 const IDENTIFIED_PERCENT: u32 = 50;
+/// The percentage of seeds in which replies and uncommitted records wait for memory.
+const SHORT_OF_MEMORY_PERCENT: u32 = 25;
 /// One in this many seeds has encrypted volumes.
 const ENCRYPTED_EVERY: u64 = 4;
 /// The size of a disk's data area, without and with snapshots. At quiescence it holds everything.
@@ -71,6 +73,8 @@ pub(super) struct ClusterParams {
     pub(super) overflows: bool,
     /// Shards of each node.
     pub(super) shards: usize,
+    /// The nodes have no memory to share, so each holder gets only what it may always use.
+    pub(super) is_short_of_memory: bool,
     /// Nodes relay volumes, and engines move while clients stay connected.
     pub(super) relays: bool,
     /// Clients identify their connections, as a device does. All of them write, and they move
@@ -129,6 +133,7 @@ impl ClusterParams {
             && SimRng::of(seed, "relays").percent(RELAYS_PERCENT);
         params.identified =
             params.relays && SimRng::of(seed, "identified").percent(IDENTIFIED_PERCENT);
+        params.is_short_of_memory = SimRng::of(seed, "memory").percent(SHORT_OF_MEMORY_PERCENT);
         params.encrypted = (seed % ENCRYPTED_EVERY == 1).then_some(seed);
         let mut rng = SimRng::of(seed, "limits");
         if rng.percent(LIMITED_PERCENT) {
@@ -198,6 +203,7 @@ impl ClusterParams {
             divided: disk_capacity == DiskCapacity::Divided,
             overflows: disk_capacity == DiskCapacity::Divided,
             shards: 1,
+            is_short_of_memory: false,
             relays: false,
             identified: false,
             encrypted: None,

@@ -7,7 +7,7 @@
 use super::{World, machine::Process, params::MS};
 use crate::{invariants::Violation, rng::SimRng};
 use holdfast_engine::{
-    core::{EngineCore, MemberId, QosConfig, SnapshotAction, SnapshotError},
+    core::{EngineCore, EngineMemory, MemberId, QosConfig, SnapshotAction, SnapshotError},
     lease::{LeaseUpdate, RENEWALS_PER_LEASE},
     runtime::ReplicaError,
     shard::{
@@ -15,7 +15,7 @@ use holdfast_engine::{
         ShardConfig, ShardCore, TurnTime,
     },
 };
-use holdfast_replica::{ConnId, DiskStore, PullId, PullReport, Tag};
+use holdfast_replica::{ConnId, DiskStore, MemoryShare, PullId, PullReport, Tag};
 use holdfast_types::{BlockNo, DiskId, Epoch, ReplicaId, StripeId};
 use holdfast_wire::FromReplica;
 use std::{collections::BTreeMap, ops::Range, rc::Rc, sync::Arc, time::Instant};
@@ -83,6 +83,13 @@ impl Shards {
             cores[drive % count].add_disk(disk_store, now_ms);
         }
         Self { cores, conns: BTreeMap::new(), updates: Vec::new(), renew_own_at_ns: 0, stall: None }
+    }
+
+    /// Leaves no memory for the holders that wait for it.
+    pub(super) fn withhold_memory(&mut self) {
+        let (replies, uncommitted) = (MemoryShare::new(0), MemoryShare::new(0));
+        let memory = EngineMemory { replies, uncommitted, ..EngineMemory::default() };
+        self.cores.iter_mut().for_each(|core| core.limit_memory(memory.clone(), u64::MAX));
     }
 
     /// Returns the shard of a machine's drive, and the drive's index there.
