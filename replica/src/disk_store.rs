@@ -140,6 +140,11 @@ impl DiskStore {
         self.log_migration.shape(disk, wanted, used, &mut self.storage.store, &mut self.out)
     }
 
+    /// Returns the space that the disk keeps for a WAL that is on a dedicated disk. This call blocks.
+    pub fn reserved_log_bytes(&self, disk: &mut dyn Disk) -> u64 {
+        self.storage.store.log_home(disk, 0).map_or(0, |home| home.held_bytes)
+    }
+
     /// Extends the data area of a device that now has `device_bytes`, up to `capacity_bytes`. The
     /// new space is usable after the next checkpoint, which starts within about a second.
     pub fn enlarge(&mut self, device_bytes: u64, capacity_bytes: Option<u64>) {

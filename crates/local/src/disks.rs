@@ -25,6 +25,7 @@ use crate::{
     disk_format,
     error::NodeError,
     memory::{MemoryBudget, tracking_share},
+    wal_size::FREE_FRACTION,
 };
 use holdfast_engine::runtime::{DiskChangeError, DiskParts, ShardHandle};
 use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, Disk, fault};
@@ -140,11 +141,12 @@ fn reconfigure_wal(
     let (segment_bytes, segments) = disk_store.log_shape();
     let held = WalLayout { segment_bytes, segments };
     let log_disk = log_disk.filter(|log_disk| !log_disk.leave);
+    let parts = disk_store.disk_id().drive().parts().len() as u64;
     let free_bytes = match log_disk {
         Some(log_disk) => size_and_free(&log_disk.path).map_or(0, |(_, free)| free),
-        None => extent.free_bytes,
+        // A log that returns may have all the space that was kept for it.
+        None => extent.free_bytes.max(disk_store.reserved_log_bytes(disk) * parts * FREE_FRACTION),
     };
-    let parts = disk_store.disk_id().drive().parts().len() as u64;
     let wanted = DiskSize { free_bytes, ..*extent }.log(store, parts);
     let moves = disk_store.wal_on_dedicated_disk() != log_disk.is_some();
     let is_wanted = moves
@@ -153,7 +155,9 @@ fn reconfigure_wal(
         || held.is_oversized_for(parts);
     let WalLayout { segment_bytes, segments } = if is_wanted { wanted } else { held };
     let (apart, once_used) = (log_disk.is_some(), store.log.is_none() && !moves);
-    disk_store.shape_log(disk, &WantedLog { segment_bytes, segments, apart, once_used })
+    let drive_bytes = extent.device_bytes.unwrap_or(extent.capacity_bytes);
+    disk_store
+        .shape_log(disk, &WantedLog { segment_bytes, segments, apart, once_used, drive_bytes })
 }
 
 /// Opens one part of a drive on its shard's thread. A blank disk is formatted as a whole.

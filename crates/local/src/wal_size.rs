@@ -9,6 +9,8 @@ use crate::config::WalLayout;
 const MIB: u64 = 1 << 20;
 /// The default log size is the disk's size divided by this.
 const DISK_FRACTION: u64 = 32;
+/// The default log takes at most the free space divided by this.
+pub(crate) const FREE_FRACTION: u64 = 4;
 /// The minimum and maximum default size. A larger log would need more memory and lengthen restarts.
 const BYTES: (u64, u64) = (64 * MIB, 8 << 30);
 /// Segments are small, because recovery reads the last two in full.
@@ -30,7 +32,8 @@ impl WalLayout {
     /// The default layout for a disk with this size and free space.
     pub(crate) fn for_disk(size_bytes: u64, free_bytes: u64) -> Self {
         let (least, most) = BYTES;
-        let wanted = (size_bytes / DISK_FRACTION).min(free_bytes / 4).clamp(least, most);
+        let wanted =
+            (size_bytes / DISK_FRACTION).min(free_bytes / FREE_FRACTION).clamp(least, most);
         // Rounding down to a power of two keeps the layout stable if the disk grows slightly.
         let bytes = 1 << wanted.ilog2();
         let segment_bytes = SEGMENT_BYTES.min(bytes / SEGMENTS_MIN);

@@ -260,6 +260,8 @@ pub struct WantedLog {
     /// Whether to wait until the current WAL has been filled once. A disk that is rarely written
     /// does not need a larger one.
     pub once_used: bool,
+    /// The size of the whole drive, which limits the space that it keeps for a log on another disk.
+    pub drive_bytes: u64,
 }
 
 /// The result of recovering a disk.

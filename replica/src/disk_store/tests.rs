@@ -20,6 +20,7 @@ mod failing;
 mod fragments;
 mod history;
 mod layers;
+mod log_home;
 mod log_migration;
 mod lost_map;
 mod memory;

@@ -4,10 +4,10 @@
 //! dedicated disk uses one of two files there, named after its data disk so that several WALs can
 //! share the dedicated disk.
 
-use super::{SlotStore, StoreError, superblock::Superblock};
+use super::{LogHome, SlotStore, StoreError, fitting, superblock::Superblock};
 use holdfast_io::{Disk, FileId, LOG_DISK_PREFIX, OpenMode};
 use holdfast_types::DiskId;
-use holdfast_wal::{Ring, RingConfig, SEGMENT_BYTES_MIN, SEGMENTS_MIN, StreamId};
+use holdfast_wal::{Ring, RingConfig, StreamId};
 use std::io;
 
 /// The two files in a directory between which the WAL alternates.
@@ -41,11 +41,9 @@ impl LogLocation {
         }
     }
 
-    /// Returns the WAL's next location, on a dedicated disk if `apart` is set. Returns `None` if it
-    /// would have to move within a raw `device`.
-    fn next(self, apart: bool, device: bool) -> Option<Self> {
-        let second = self.apart == apart && !self.second;
-        (apart || !device || !second).then_some(Self { second, apart })
+    /// Returns the WAL's next location, on a dedicated disk if `apart` is set.
+    fn next(self, apart: bool) -> Self {
+        Self { second: self.apart == apart && !self.second, apart }
     }
 }
 
@@ -77,15 +75,20 @@ impl SlotStore {
     }
 
     /// Opens the location for a new ring of this geometry, alongside the active one. Returns `None`
-    /// if the WAL is confined to its region of a raw device. May block to create a file.
+    /// if the WAL is confined to its region of a raw device. A WAL that returns to its `home`
+    /// gets the closest geometry that fits. May block to create a file.
     pub(crate) fn other_ring(
         &mut self,
         disk: &mut dyn Disk,
         config: RingConfig,
         apart: bool,
+        home: Option<&LogHome>,
     ) -> Result<Option<Ring>, StoreError> {
-        let device = self.superblock.device;
-        let Some(location) = self.superblock.log.next(apart, device) else { return Ok(None) };
+        let location = match home {
+            Some(home) => home.location,
+            None if self.superblock.device && !apart => return Ok(None),
+            None => self.superblock.log.next(apart),
+        };
         let name = location.name(self.superblock.disk);
         let file = match disk.open(&name, OpenMode::Existing) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -95,9 +98,9 @@ impl SlotStore {
         };
         let file = file.map_err(StoreError::io(format!("cannot open file {name}")))?;
         self.files.logs.set(location, file);
-        let (base, config) = match device && !apart {
-            true => fitting(&self.superblock, config),
-            false => (0, config),
+        let (base, config) = match home {
+            Some(home) => (home.base, fitting(config, home.room_bytes)),
+            None => (0, config),
         };
         let stream = StreamId::from_bytes(DiskId::random().to_bytes());
         Ok(Some(Ring { file, base, config, stream, indexed: true }))
@@ -118,20 +121,6 @@ impl SlotStore {
     }
 }
 
-/// Returns the offset of a device's WAL region, and the closest geometry to `config` that fits it.
-fn fitting(superblock: &Superblock, mut config: RingConfig) -> (u64, RingConfig) {
-    let base = super::format::AREA_ALIGN;
-    let room = superblock.data_base - base;
-    loop {
-        let segments = room / (config.segment() + config.index_bytes());
-        if segments >= u64::from(SEGMENTS_MIN) || config.segment_bytes <= SEGMENT_BYTES_MIN {
-            let segments = segments.clamp(SEGMENTS_MIN.into(), config.segments.into());
-            return (base, RingConfig { segments: segments as u32, ..config });
-        }
-        config.segment_bytes = (config.segment_bytes / 2).max(SEGMENT_BYTES_MIN);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -140,14 +129,9 @@ mod tests {
     fn the_next_wal_location_differs_from_the_current_one() {
         for location in LogLocation::ALL {
             for apart in [false, true] {
-                let next = location.next(apart, false);
-                assert!(next.is_some_and(|next| next != location && next.apart == apart));
+                let next = location.next(apart);
+                assert!(next != location && next.apart == apart);
             }
         }
-        let own = LogLocation { second: false, apart: false };
-        assert_eq!(own.next(false, true), None, "a block device has only one WAL location");
-        let apart = LogLocation { apart: true, ..own };
-        assert_eq!(own.next(true, true), Some(apart));
-        assert_eq!(apart.next(false, true), Some(own));
     }
 }

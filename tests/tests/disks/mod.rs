@@ -7,6 +7,7 @@ mod client;
 mod damaged;
 mod divided;
 mod limit;
+mod log_return;
 mod machines;
 mod memory;
 mod resized;

@@ -2,6 +2,7 @@
 
 use super::{Invariant::I15SpaceIsFreedOnce, Violation, ensure};
 use holdfast_replica::{FsckReport, inspect::InspectError};
+use holdfast_wal::{SEGMENT_BYTES_MIN, SEGMENTS_MIN};
 
 /// Checks the result of the offline check, which walks every map of an undamaged disk.
 pub fn check_reachability(
@@ -26,5 +27,13 @@ pub fn check_nothing_is_left(what: &str, report: &FsckReport) -> Result<(), Viol
     let is_empty_if_unused = !report.volumes.is_empty() || (data_slots, frozen_maps) == (0, 0);
     ensure(I15SpaceIsFreedOnce, is_empty_if_unused && (mergeable_maps, removing) == (0, 0), || {
         format!("{what}: {mergeable_maps} of {frozen_maps} frozen maps can be merged in {report}")
+    })
+}
+
+/// Checks that a disk whose log is on a log disk still has the space for that log's return.
+pub fn check_log_home(reserved_bytes: u64) -> Result<(), Violation> {
+    let least_bytes = u64::from(SEGMENTS_MIN) * u64::from(SEGMENT_BYTES_MIN);
+    ensure(I15SpaceIsFreedOnce, reserved_bytes >= least_bytes, || {
+        format!("only {reserved_bytes} bytes are kept for a log that is on the log disk")
     })
 }

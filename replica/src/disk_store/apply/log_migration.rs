@@ -16,26 +16,27 @@
 //!
 //! Until both superblocks refer to the new ring, the old WAL is intact and the new ring's contents
 //! are ignored. After that, the old ring is no longer needed.
+//!
+//! A ring that the WAL leaves for a dedicated disk is not discarded, because it is the WAL's
+//! [`LogHome`]. A WAL that returns to a home without enough space becomes smaller.
+
+mod mover;
+
+pub(crate) use mover::LogMover;
 
 use crate::disk_store::{
     StoreError, WantedLog,
-    apply::pass::ApplyPass,
-    control::PendingControlOps,
-    read::requests::ClientQueries,
-    rebuild::tasks::PeerTasks,
-    state::{
-        clock::TickClock, health::DiskStoreHealth, journal::Journal, output::OutputQueues,
-        replica::Replica, replicas::ReplicaTable,
-    },
+    state::{journal::Journal, output::OutputQueues, replica::Replica, replicas::ReplicaTable},
     token::{IoPurpose, token},
 };
-use crate::store::{LogInfo, SlotStore};
-use holdfast_io::{Buf, Disk, DiskError, DiskErrorKind, FileId, Op, OpResult, Token};
+use crate::store::{LogHome, LogInfo, SlotStore, fitting};
+use holdfast_io::{Disk, DiskError, DiskErrorKind, FileId, Op, OpResult, Token};
 use holdfast_types::{
     DiskId,
     mutant::{self, Mutant},
 };
 use holdfast_wal::{RecoveryStart, Ring, RingConfig};
+use std::ops::Range;
 
 /// Size of each zeroing write. The writes are durable, so no other flush waits for more data than
 /// this. An idle disk issues them back to back. A busy disk issues one per tick, or keeps pace with
@@ -66,6 +67,7 @@ pub(crate) struct LogMigration {
 #[derive(Debug)]
 struct TargetRing {
     ring: Ring,
+    route: Route,
     /// The result of [`Disk::flushes`] for the new ring, which may be on another device.
     flushes: bool,
     /// Whether to wait until the current ring has been filled once.
@@ -73,6 +75,37 @@ struct TargetRing {
     /// The position of the current WAL when the preparation began.
     began_at: u64,
     stage: MigrationStage,
+}
+
+/// How a move relates to the WAL's home.
+#[derive(Clone, Debug)]
+enum Route {
+    /// The new ring is on the same disk as the old one.
+    Resize,
+    /// The old ring becomes the home, without these offsets.
+    Leave { excess: Range<u64> },
+    /// The new ring lies in the home.
+    Return(LogHome),
+}
+
+impl TargetRing {
+    /// The leading bytes of the ring that were allocated before the move.
+    fn held_bytes(&self) -> u64 {
+        match self.route {
+            Route::Return(home) => home.held_bytes.min(self.ring.bytes()),
+            Route::Resize | Route::Leave { .. } => 0,
+        }
+    }
+
+    /// Returns a smaller target after this one has not fitted. Only a return is worth that.
+    fn shrunk(self) -> Option<Self> {
+        let Route::Return(_) = self.route else { return None };
+        let (bytes, held) = (self.ring.bytes(), self.held_bytes());
+        let room = if held < bytes { held.max(bytes / 2) } else { bytes / 2 };
+        let ring = Ring { config: fitting(self.ring.config, room), ..self.ring };
+        let stage = MigrationStage::Waiting(Some(0));
+        (ring.bytes() < bytes).then_some(Self { ring, stage, ..self })
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,6 +152,7 @@ enum MigrationOp {
     Zero = 2,
     Sync = 3,
     Reclaim = 4,
+    Reserve = 5,
 }
 
 impl LogMigration {
@@ -135,25 +169,50 @@ impl LogMigration {
         store: &mut SlotStore,
         out: &mut OutputQueues,
     ) -> Result<(), StoreError> {
-        let WantedLog { segment_bytes, segments, apart, once_used } = *wanted;
+        let WantedLog { segment_bytes, segments, apart, once_used, drive_bytes } = *wanted;
         let config = RingConfig { segment_bytes, segments }.validate();
         let config = config.map_err(|error| StoreError::Options(error.to_string()))?;
         // Release the rings that an earlier move, completed or abandoned, left behind.
+        let home = store.log_home(disk, drive_bytes);
         for (file, bytes) in store.spare_logs(disk) {
-            self.reclaim(file, 0, bytes, out);
+            if home.is_none_or(|home| home.file != file) {
+                self.reclaim(file, 0..bytes, out);
+            }
+        }
+        if let Some(home) = home.filter(|_| apart) {
+            self.reserve(&home, out);
         }
         if used.config == config && used.indexed && store.wal_on_dedicated_disk() == apart {
             return Ok(());
         }
-        let ring = store.other_ring(disk, config, apart)?;
+        let home = home.filter(|_| !apart);
+        let route = match home {
+            Some(home) => Route::Return(home),
+            None if apart && !store.wal_on_dedicated_disk() => {
+                Route::Leave { excess: store.log_excess(used, drive_bytes) }
+            }
+            None => Route::Resize,
+        };
+        let ring = store.other_ring(disk, config, apart, home.as_ref())?;
         self.target = ring.map(|ring| TargetRing {
             ring,
+            route,
             flushes: disk.flushes(ring.file),
             once_used,
             began_at: 0,
             stage: MigrationStage::Waiting(None),
         });
         Ok(())
+    }
+
+    /// Takes back the space of a home that an earlier release gave away.
+    fn reserve(&mut self, home: &LogHome, out: &mut OutputQueues) {
+        if home.held_bytes < home.due_bytes {
+            let (offset, len) = (home.base + home.held_bytes, home.due_bytes - home.held_bytes);
+            self.in_flight += 1;
+            let op = Op::Allocate { file: home.file, offset, len };
+            out.ops.push(step_token(MigrationOp::Reserve), op);
+        }
     }
 
     /// Returns the bytes prepared so far and the total size of the new ring.
@@ -239,12 +298,10 @@ impl LogMigration {
             (Err(error), _) if is(MigrationOp::Reclaim) => {
                 tracing::debug!(%error, "cannot release the space of an unused log");
             }
-            (Err(error), new) if error.kind == DiskErrorKind::NoSpace => {
-                tracing::warn!(%error, "not enough free space for a log of the requested size");
-                if let Some(TargetRing { ring, .. }) = new.take() {
-                    self.reclaim_ring(&ring, out);
-                }
+            (Err(error), _) if error.kind == DiskErrorKind::NoSpace && is(MigrationOp::Reserve) => {
+                tracing::debug!(%error, "cannot reserve the space for the log's return");
             }
+            (Err(error), _) if error.kind == DiskErrorKind::NoSpace => self.give_way(&error, out),
             (Err(error), _) => return Err(error),
             (Ok(OpResult::Written(bufs)), _) => out.keep_bufs(bufs),
             (Ok(_), None) => {}
@@ -257,6 +314,21 @@ impl LogMigration {
             (Ok(_), Some(_)) => {}
         }
         Ok(())
+    }
+
+    /// Releases what a ring that did not fit has taken, and continues with a smaller one if it can.
+    fn give_way(&mut self, error: &DiskError, out: &mut OutputQueues) {
+        let Some(target) = self.target.take() else { return };
+        if !matches!(target.route, Route::Return(LogHome { is_fixed: true, .. })) {
+            self.reclaim(target.ring.file, target.held_bytes()..target.ring.bytes(), out);
+        }
+        self.target = target.shrunk();
+        if self.target.is_none() {
+            tracing::warn!(
+                %error,
+                "not enough free space for a log of the requested size; free some and restart the node"
+            );
+        }
     }
 
     /// Returns the new ring and its start for the last checkpoint of a pass, or `None` if the WAL
@@ -287,7 +359,7 @@ impl LogMigration {
         Some(LogInfo { ring, start: ring.first() })
     }
 
-    /// Switches to the new ring after both superblocks refer to it, and discards the old one.
+    /// Switches to the new ring after both superblocks refer to it, and discards unneeded space.
     pub(crate) fn enter(
         &mut self,
         journal: &mut Journal,
@@ -295,115 +367,29 @@ impl LogMigration {
         disk: DiskId,
         out: &mut OutputQueues,
     ) {
-        let Some(TargetRing { ring, flushes, .. }) = self.target.take() else { return };
+        let Some(TargetRing { ring, route, flushes, .. }) = self.target.take() else { return };
         let old = *journal.wal.ring();
         journal.move_to(ring, start, flushes);
-        self.reclaim_ring(&old, out);
+        match &route {
+            Route::Leave { excess } => self.reclaim(old.file, excess.clone(), out),
+            Route::Resize | Route::Return(_) => self.reclaim_ring(&old, out),
+        }
+        if let Route::Return(home @ LogHome { is_fixed: false, .. }) = route {
+            self.reclaim(home.file, ring.bytes()..home.held_bytes, out);
+        }
         let mib = ring.config.ring_bytes() >> 20;
         tracing::info!(%disk, mib, "the write-ahead log was resized");
     }
 
     fn reclaim_ring(&mut self, ring: &Ring, out: &mut OutputQueues) {
-        self.reclaim(ring.file, ring.base, ring.bytes(), out);
+        self.reclaim(ring.file, ring.base..ring.base + ring.bytes(), out);
     }
 
-    fn reclaim(&mut self, file: FileId, offset: u64, len: u64, out: &mut OutputQueues) {
-        self.in_flight += 1;
-        out.ops.push(step_token(MigrationOp::Reclaim), Op::Discard { file, offset, len });
-    }
-}
-
-/// Prepares the new ring and decides when to leave the old one.
-pub(crate) struct LogMover<'a> {
-    pub(crate) log_migration: &'a mut LogMigration,
-    pub(crate) out: &'a mut OutputQueues,
-    pub(crate) apply_pass: &'a ApplyPass,
-    pub(crate) replicas: &'a ReplicaTable,
-    pub(crate) journal: &'a Journal,
-    pub(crate) controls: &'a PendingControlOps,
-    pub(crate) readers: &'a ClientQueries,
-    pub(crate) peers: &'a PeerTasks,
-    pub(crate) clock: &'a TickClock,
-    pub(crate) health: &'a DiskStoreHealth,
-}
-
-impl LogMover<'_> {
-    /// Advances the migration as far as is possible now.
-    pub(crate) fn turn_new_log(&mut self) {
-        if self.health.has_failed() {
-            return;
-        }
-        if self.apply_pass.is_draining() {
-            // A shutdown does not wait for the migration.
-            if self.apply_pass.is_idle() {
-                self.log_migration.postpone(self.clock.now_ms());
-            }
-            return;
-        }
-        let (now_ms, quiet) =
-            (self.clock.now_ms(), self.clock.is_quiet() && self.readers.reads.is_empty());
-        let may_leave = !self.health.is_damaged()
-            && self.controls.resets.is_empty()
-            && !self.peers.is_fetching();
-        let totals = self.replicas.totals();
-        let logged = totals.unapplied.saturating_sub(totals.outgoing);
-        let position = self.journal.wal.cut().position.get();
-        let was_full = position >= self.journal.wal.ring().config.ring_bytes();
-        let LogMigration { target: Some(target), in_flight } = &mut *self.log_migration else {
-            return;
-        };
-        let TargetRing { ring, once_used, began_at, stage, .. } = target;
-        match stage {
-            MigrationStage::Waiting(since_ms) => {
-                let waited = since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
-                if waited >= BEGIN_AFTER_MS && *in_flight == 0 && (was_full || !*once_used) {
-                    (*stage, *began_at) = (MigrationStage::Allocating, position);
-                    let op = Op::Allocate { file: ring.file, offset: ring.base, len: ring.bytes() };
-                    self.out.ops.push(step_token(MigrationOp::Allocate), op);
-                    *in_flight += 1;
-                }
-            }
-            MigrationStage::Allocating => {}
-            MigrationStage::Zeroing { begun, may_write } => {
-                let lags = *began_at + *begun + ZEROES_BYTES <= position;
-                if *begun < ring.bytes() && *in_flight == 0 && (quiet || *may_write || lags) {
-                    *may_write = false;
-                    let len = (ring.bytes() - *begun).min(ZEROES_BYTES);
-                    let mut bufs = self.out.bufs();
-                    bufs.push(Buf::zeroes(len as usize));
-                    let (file, offset) = (ring.file, ring.base + *begun);
-                    let op = Op::Write { file, offset, bufs, durable: true };
-                    self.out.ops.push(step_token(MigrationOp::Zero), op);
-                    *begun += len;
-                    *in_flight += 1;
-                }
-                if *begun == ring.bytes() && *in_flight == 0 {
-                    *stage = MigrationStage::Syncing;
-                    *in_flight += 1;
-                    self.out.ops.push(step_token(MigrationOp::Sync), Op::Sync { file: ring.file });
-                }
-            }
-            MigrationStage::Syncing => {}
-            MigrationStage::Ready { not_before_ms } => {
-                if may_leave && self.apply_pass.is_idle() && now_ms >= *not_before_ms {
-                    *stage = MigrationStage::between_passes(logged, false, now_ms);
-                }
-            }
-            MigrationStage::Shrinking { .. } if !may_leave => {
-                *stage = MigrationStage::Ready { not_before_ms: now_ms };
-            }
-            MigrationStage::Shrinking { has_pass, .. } if !self.apply_pass.is_idle() => {
-                *has_pass = true;
-            }
-            MigrationStage::Shrinking { backlog, has_pass } => {
-                let gained_nothing = *has_pass && logged * 100 >= *backlog * NO_GAIN_PERCENT;
-                *stage = MigrationStage::between_passes(logged, gained_nothing, now_ms);
-            }
-            MigrationStage::Leaving { since_ms } => {
-                if now_ms.saturating_sub(*since_ms) > LEAVING_MS_MAX && self.apply_pass.is_idle() {
-                    self.log_migration.postpone(self.clock.now_ms());
-                }
-            }
+    fn reclaim(&mut self, file: FileId, bytes: Range<u64>, out: &mut OutputQueues) {
+        if !bytes.is_empty() {
+            let (offset, len) = (bytes.start, bytes.end - bytes.start);
+            self.in_flight += 1;
+            out.ops.push(step_token(MigrationOp::Reclaim), Op::Discard { file, offset, len });
         }
     }
 }

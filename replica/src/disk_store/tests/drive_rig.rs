@@ -9,8 +9,8 @@ use crate::{
     store::{DriveShares, part_sizes},
 };
 use holdfast_io::{
-    Completion, DevicePart, Disk, EXTENT_BYTES, ExtentPool, FileId, IoQueue, OpenMode, Token,
-    signature::WipeConsent,
+    Completion, DevicePart, Disk, EXTENT_BYTES, ExtentPool, FileId, IoQueue, LOG_DISK_PREFIX,
+    OpenMode, Token, signature::WipeConsent,
 };
 use holdfast_types::DriveId;
 use slab::Slab;
@@ -27,8 +27,11 @@ struct Device {
 struct Handle(Rc<RefCell<Device>>, usize);
 
 impl Disk for Handle {
-    fn open(&mut self, _: &str, _: OpenMode) -> io::Result<FileId> {
-        Ok(FileId(0))
+    fn open(&mut self, name: &str, mode: OpenMode) -> io::Result<FileId> {
+        match name.starts_with(LOG_DISK_PREFIX) {
+            true => self.0.borrow_mut().disk.open(name, mode),
+            false => Ok(FileId(0)),
+        }
     }
     fn len(&mut self, file: FileId) -> io::Result<u64> {
         self.0.borrow_mut().disk.len(file)
@@ -72,6 +75,7 @@ impl Disk for Handle {
 
 pub(super) struct TestDrive {
     device: Rc<RefCell<Device>>,
+    pub(super) bytes: u64,
     pub(super) pool: Arc<ExtentPool>,
     pub(super) parts: Vec<TestStore>,
 }
@@ -92,16 +96,21 @@ fn open(device: &Rc<RefCell<Device>>, sizes: &[u64]) -> (Arc<ExtentPool>, Vec<De
 impl TestDrive {
     /// The logs, the tables and the device's tail take four more extents.
     pub(super) fn new(seed: u64, data_extents: u64) -> Self {
-        let mut disk = TestDisk::delayed(seed, 0);
-        disk.image = Image::of("device", (data_extents + 4) * EXTENT_BYTES);
+        Self::with_log(seed, data_extents + 4, 4)
+    }
+
+    /// A device of `extents` whose logs have `segments` of 1 MiB, and a log disk.
+    pub(super) fn with_log(seed: u64, extents: u64, segments: u32) -> Self {
+        let mut disk = TestDisk::delayed(seed, 64 * MIB);
+        disk.image = Image::of("device", extents * EXTENT_BYTES);
         let device =
             Rc::new(RefCell::new(Device { disk, sent: Slab::new(), done: Default::default() }));
-        let format = FormatOptions { segment_bytes: MIB as u32, segments: 4, capacity_bytes: None };
+        let format = FormatOptions { segment_bytes: MIB as u32, segments, capacity_bytes: None };
         let (pool, parts) = open(&device, &[]);
         for (mut part, id) in parts.into_iter().zip(id().parts()) {
             DiskStore::format_over(&mut part, id, &format, &WipeConsent::default()).unwrap();
         }
-        let mut drive = Self { device, pool, parts: Vec::new() };
+        let mut drive = Self { device, bytes: extents * EXTENT_BYTES, pool, parts: Vec::new() };
         drive.crash();
         drive
     }

@@ -9,8 +9,13 @@ use holdfast_wire::RecordOp;
 
 const VOLUME: StripeId = StripeId::from_u128(5);
 const SHAPE: (u32, u32) = (MIB as u32, 8);
-const WANTED: WantedLog =
-    WantedLog { segment_bytes: SHAPE.0, segments: SHAPE.1, apart: false, once_used: false };
+const WANTED: WantedLog = WantedLog {
+    segment_bytes: SHAPE.0,
+    segments: SHAPE.1,
+    apart: false,
+    once_used: false,
+    drive_bytes: 512 * MIB,
+};
 
 fn started(seed: u64) -> (TestStore, Writer) {
     let mut rig = TestStore::with(seed, 512 * MIB, options());

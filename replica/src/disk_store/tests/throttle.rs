@@ -84,8 +84,13 @@ fn the_longest_pause_of_a_writer_does_not_grow_with_the_log() {
 fn a_full_log_moves_without_a_stall() {
     let (mut rig, mut writer) = start(1, 96);
     write_until_paced(&mut rig, &mut writer);
-    let wanted =
-        WantedLog { segment_bytes: MIB as u32, segments: 8, apart: false, once_used: false };
+    let wanted = WantedLog {
+        segment_bytes: MIB as u32,
+        segments: 8,
+        apart: false,
+        once_used: false,
+        drive_bytes: 0,
+    };
     rig.disk_store.shape_log(&mut rig.disk, &wanted).unwrap();
     write_without_a_stall(&mut rig, &mut writer, |rig, _| rig.disk_store.log_shape().1 == 8);
 }

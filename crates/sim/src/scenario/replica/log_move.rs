@@ -4,7 +4,10 @@
 
 use super::{MIB, StopReason, World, format::is_first_release};
 use crate::{
-    invariants::{Violation, i5_nothing_acknowledged_is_lost::check_opens},
+    invariants::{
+        Violation, i5_nothing_acknowledged_is_lost::check_opens,
+        i15_space_is_freed_once::check_log_home,
+    },
     rng::SimRng,
 };
 use holdfast_replica::{DiskStore, WantedLog};
@@ -43,6 +46,9 @@ impl LogMove {
 impl World {
     /// Requests a random log geometry at some starts, and at every start of an unconverted disk.
     pub(super) fn shape_log(&mut self, disk_store: &mut DiskStore) -> Result<(), StopReason> {
+        if disk_store.wal_on_dedicated_disk() && !self.disk.is_off() {
+            check_log_home(disk_store.reserved_log_bytes(&mut self.disk))?;
+        }
         if !self.rng.percent(SHAPED_PERCENT) && !is_first_release(&self.disk) {
             return Ok(());
         }
@@ -51,6 +57,7 @@ impl World {
             segments: self.rng.within(4..8) as u32,
             apart: self.rng.percent(30),
             once_used: self.rng.percent(30),
+            drive_bytes: 64 * MIB,
         };
         match disk_store.shape_log(&mut self.disk, &wanted) {
             Ok(()) => Ok(()),
