@@ -106,11 +106,17 @@ impl SlotStore {
         Ok(Some(Ring { file, base, config, stream, indexed: true }))
     }
 
-    /// Returns the unused WAL files that an earlier move left behind, with their lengths.
-    pub(crate) fn spare_logs(&mut self, disk: &mut dyn Disk) -> Vec<(FileId, u64)> {
+    /// Returns the unused WAL files that an earlier move left behind, with their lengths. The
+    /// WAL's `home` is not among them.
+    pub(crate) fn spare_logs(
+        &mut self,
+        disk: &mut dyn Disk,
+        home: Option<&LogHome>,
+    ) -> Vec<(FileId, u64)> {
         let Superblock { disk: id, log, device, .. } = self.superblock;
         let spare = LogLocation::ALL.into_iter().filter(|location| *location != log);
         let spare = spare.filter(|location| location.apart || !device);
+        let spare = spare.filter(|location| home.is_none_or(|home| home.location != *location));
         let mut found = Vec::new();
         for location in spare {
             let Ok(file) = disk.open(&location.name(id), OpenMode::Existing) else { continue };

@@ -174,10 +174,8 @@ impl LogMigration {
         let config = config.map_err(|error| StoreError::Options(error.to_string()))?;
         // Release the rings that an earlier move, completed or abandoned, left behind.
         let home = store.log_home(disk, drive_bytes);
-        for (file, bytes) in store.spare_logs(disk) {
-            if home.is_none_or(|home| home.file != file) {
-                self.reclaim(file, 0..bytes, out);
-            }
+        for (file, bytes) in store.spare_logs(disk, home.as_ref()) {
+            self.reclaim(file, 0..bytes, out);
         }
         if let Some(home) = home.filter(|_| apart) {
             self.reserve(&home, out);
