@@ -1,5 +1,6 @@
 //! The command line: a subcommand for each scenario, and the commands that handle their results.
 
+use crate::busy::BusyMeter;
 use crate::options::Options;
 use crate::report::{Measurement, Report, Table};
 use crate::scenario::{SCENARIOS, Scenario};
@@ -65,7 +66,8 @@ fn measure(scenario: &Scenario, options: &Options) -> Result<()> {
     let dir = WorkDir::take(&options.dir)?;
     // Build the daemon now, so that the build does not overlap with the measurement.
     holdfast_tests::daemon::binary()?;
-    let (machine, mut table) = (machine::describe(dir.path()), Table::default());
+    let machine = machine::describe(dir.path());
+    let mut table = Table { meter: Some(BusyMeter::start()), ..Table::default() };
     let result = (scenario.run)(options, dir.path(), &mut table);
     table.notes.extend(result.as_ref().err().map(|error| format!("The run failed: {error}")));
     let command = std::env::args().skip(1).collect::<Vec<_>>().join(" ");

@@ -5,6 +5,7 @@ mod pace;
 
 pub(crate) use job::Job;
 
+use crate::busy::CpuTicks;
 use crate::report::read;
 use holdfast_tests::{Error, Result, command};
 use pace::{Logs, Pace};
@@ -86,6 +87,8 @@ impl Length {
 pub(crate) struct Figures {
     job: Value,
     pub(crate) pace: Pace,
+    /// How busy the machine was during the job.
+    pub(crate) busy_percent: f64,
 }
 
 impl Figures {
@@ -93,7 +96,11 @@ impl Figures {
     fn parse(output: &str) -> Option<Self> {
         let last = &output[output.rfind("\n{\n").unwrap_or(0)..];
         let mut json: Value = serde_json::Deserializer::from_str(last).into_iter().next()?.ok()?;
-        Some(Self { job: json.pointer_mut("/jobs/0")?.take(), pace: Pace::default() })
+        Some(Self {
+            job: json.pointer_mut("/jobs/0")?.take(),
+            pace: Pace::default(),
+            busy_percent: f64::NAN,
+        })
     }
 
     fn number(&self, path: &str) -> f64 {
@@ -137,6 +144,7 @@ pub(crate) struct Fio {
     logs: Option<Logs>,
     length: Length,
     began: Instant,
+    cpus: CpuTicks,
 }
 
 impl Fio {
@@ -166,7 +174,7 @@ impl Fio {
         let output = NamedTempFile::new().map_err(Error::io("create fio's output file"))?;
         let child = output.reopen().and_then(|file| fio.stdin(Stdio::null()).stdout(file).spawn());
         let child = child.map_err(Error::io("run fio"))?;
-        Ok(Self { child, output, logs, length, began: Instant::now() })
+        Ok(Self { child, output, logs, length, began: Instant::now(), cpus: CpuTicks::now() })
     }
 
     pub(crate) fn has_ended(&mut self) -> Result<bool> {
@@ -208,6 +216,10 @@ impl Fio {
         let mut figures = Figures::parse(&output)
             .filter(|it| is_clean && it.job["error"] == 0 && it.requests() > 0.0)
             .ok_or_else(|| Error::Tool(format!("fio failed:\n{output}")))?;
+        // A single pass only fills a volume.
+        if !matches!(self.length, Length::Once) {
+            figures.busy_percent = self.cpus.end_load();
+        }
         if let Some(logs) = &self.logs {
             figures.pace = logs.read(figures.requests() as u64, figures.seconds())?;
         }

@@ -7,6 +7,7 @@
 //! Scenarios drive `fio` or `postgres` against Holdfast's `nodes` or another `subject`, such as the
 //! [`floor`]. They report figures and do not judge them.
 
+mod busy;
 mod ceph;
 pub mod cli;
 mod delay;

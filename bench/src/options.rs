@@ -1,7 +1,7 @@
 //! The options of a measurement. Each scenario selects some of them, and sets their defaults.
 
 use crate::scenario::Scenario;
-use crate::subject::Kind;
+use crate::subject::{Kind, RunningPeer};
 use bytesize::ByteSize;
 use clap::builder::PossibleValuesParser;
 use clap::parser::ValueSource;
@@ -29,6 +29,10 @@ pub(crate) struct Options {
     /// The servers to compare
     #[arg(long, value_delimiter = ',')]
     pub(crate) peers: Vec<Kind>,
+    /// Also compare a server that already runs, and overwrite the first --area bytes of its volume.
+    /// For example: 'other=--ioengine=nbd --uri=nbd://127.0.0.1/scratch'. May be repeated
+    #[arg(long, value_name = "NAME=FIO_ARGUMENTS")]
+    pub(crate) running: Vec<RunningPeer>,
     /// Run only these fio jobs, given by name or by a prefix such as `4k-randread`
     #[arg(long, value_delimiter = ',')]
     pub(crate) jobs: Vec<String>,
@@ -164,6 +168,13 @@ impl Options {
         options.peers.extend(options.also_single.then_some(Kind::HoldfastX1));
         let mut seen = std::collections::HashSet::new();
         options.peers.retain(|kind| seen.insert(*kind));
+        let mut names = std::collections::HashSet::new();
+        if let Some(peer) = options.running.iter().find(|peer| !names.insert(&peer.name)) {
+            return Err(Error::Tool(format!(
+                "two running peers are named {}; rename one",
+                peer.name
+            )));
+        }
         options.idle_volumes.sort_unstable();
         options.mapped_gib.sort_unstable();
         if options.smoke {

@@ -1,5 +1,6 @@
 //! PostgreSQL on a mounted volume, or on the local disk for comparison.
 
+use crate::busy::CpuTicks;
 use crate::nodes::Nodes;
 use holdfast_tests::cgroup::Cgroup;
 use holdfast_tests::device::Device;
@@ -109,8 +110,9 @@ impl Postgres {
         let (mut pgbench, seconds) = (self.command("pgbench"), length.as_secs().max(1));
         pgbench.args(["-n", "-c", &clients.to_string(), "-T", &seconds.to_string()]);
         let pgbench = pgbench.stdout(Stdio::piped()).spawn().map_err(Error::io("run pgbench"))?;
-        let worked = work();
+        let (cpus, worked) = (CpuTicks::now(), work());
         let report = pgbench.wait_with_output().map_err(Error::io("wait for pgbench"))?;
+        cpus.end_load();
         worked?;
         let text = String::from_utf8_lossy(&report.stdout);
         let tps = text

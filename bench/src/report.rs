@@ -5,7 +5,7 @@ mod plot;
 mod table;
 
 pub use table::Table;
-pub(crate) use table::{RATIO, figure, median};
+pub(crate) use table::{BUSY_MARK, RATIO, busy_note, figure, median};
 
 use holdfast_tests::{Error, Result};
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,6 @@
 //! Reads the CPU time, written bytes and memory of a server and its machine from `/proc`.
 
+use crate::busy::CpuTicks;
 use holdfast_tests::{Error, Result};
 use std::fs;
 use std::time::{Duration, Instant};
@@ -82,15 +83,8 @@ pub(crate) fn usage<T>(
 /// Returns the result of `work`, and the part of all CPU time that a hypervisor withheld meanwhile.
 /// A virtual machine that exceeds its quota is paused, which sets the tail of any latency.
 pub(crate) fn stolen_percent<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
-    // The first line of proc_stat(5) divides all time into eight fields, of which `steal` is the
-    // last.
-    let ticks = || -> Result<(f64, f64)> {
-        let stat = fs::read_to_string("/proc/stat").map_err(Error::io("read /proc/stat"))?;
-        let fields = stat.split_whitespace().skip(1).take(8).filter_map(|it| it.parse().ok());
-        Ok(fields.fold((0.0, 0.0), |(_, all), field: f64| (field, all + field)))
-    };
-    let (before, result, after) = (ticks()?, work()?, ticks()?);
-    Ok((result, 100.0 * (after.0 - before.0) / (after.1 - before.1)))
+    let (before, result) = (CpuTicks::now(), work()?);
+    Ok((result, CpuTicks::now().stolen_percent(before)))
 }
 
 /// Waits until `done` returns true. It polls more slowly as time passes, so that it adds about 2%

@@ -2,8 +2,10 @@
 
 mod helper;
 mod kind;
+mod running;
 
 pub(crate) use kind::Kind;
+pub(crate) use running::RunningPeer;
 
 use crate::ceph::Ceph;
 use crate::fio::{Figures, Fio, FioTarget, Job, Length};
@@ -19,12 +21,16 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
+/// The variable that names the program of [`Kind::HoldfastOther`].
+pub(crate) const OTHER_BIN: &str = "HOLDFAST_OTHER_BIN";
 /// Volume sizes are rounded down to a multiple of this.
 pub(crate) const VOLUME_STEP_BYTES: u64 = 4 << 20;
 
 /// A running server with filled volumes. Dropping it stops its processes and deletes its files.
 pub(crate) struct Subject {
     pub(crate) kind: Kind,
+    /// The heading of its column.
+    pub(crate) name: String,
     pub(crate) volumes: Vec<FioTarget>,
     volume_bytes: u64,
     /// The volumes that have a block device.
@@ -47,6 +53,12 @@ pub(crate) fn volume_name(number: u32) -> String {
     format!("bench-{}-{number}", std::process::id())
 }
 
+/// The program of [`Kind::HoldfastOther`].
+pub(crate) fn other_program() -> Result<PathBuf> {
+    let unset = || Error::Tool(format!("set {OTHER_BIN} to a program"));
+    std::env::var_os(OTHER_BIN).map(PathBuf::from).ok_or_else(unset)
+}
+
 impl Subject {
     /// Starts a server with `count` volumes that together have `bytes`. Holdfast's nodes get
     /// `args`.
@@ -57,14 +69,8 @@ impl Subject {
         bytes: u64,
         args: &[String],
     ) -> Result<Self> {
-        let volume_bytes = bytes / u64::from(count) / VOLUME_STEP_BYTES * VOLUME_STEP_BYTES;
-        if volume_bytes == 0 {
-            return Err(Error::Tool("--area must be at least 4 MiB for each volume".to_owned()));
-        }
-        eprintln!("{}: filling {count} × {} MiB", kind.id(), volume_bytes >> 20);
-        let dir = tempfile::tempdir_in(dir).map_err(Error::io("create a data directory"))?;
-        let ((volumes, devices, helpers), backend) = (Default::default(), Backend::Files);
-        let mut subject = Self { kind, volumes, volume_bytes, devices, helpers, backend, dir };
+        let mut subject = Self::empty(kind, kind.id(), dir, count, bytes)?;
+        let volume_bytes = subject.volume_bytes;
         match kind {
             Kind::Floor | Kind::FloorCrc | Kind::FloorBridge => subject.start_floor(count)?,
             Kind::Raw | Kind::QemuNbd | Kind::Quorum => subject.start_files(count)?,
@@ -77,6 +83,25 @@ impl Subject {
             _ => subject.start_holdfast(count, args)?,
         }
         subject.measure(Job::large("write"), Length::Once).map(|_| subject)
+    }
+
+    /// Fills the one volume of a server that already runs.
+    pub(crate) fn of_running(peer: &RunningPeer, dir: &Path, bytes: u64) -> Result<Self> {
+        let mut subject = Self::empty(Kind::Running, peer.name.clone(), dir, 1, bytes)?;
+        let (fio_args, bytes) = (peer.fio_args.clone(), subject.volume_bytes);
+        subject.volumes.push(FioTarget { fio_args, environment: Vec::new(), bytes });
+        subject.measure(Job::large("write"), Length::Once).map(|_| subject)
+    }
+
+    fn empty(kind: Kind, name: String, dir: &Path, count: u32, bytes: u64) -> Result<Self> {
+        let volume_bytes = bytes / u64::from(count) / VOLUME_STEP_BYTES * VOLUME_STEP_BYTES;
+        if volume_bytes == 0 {
+            return Err(Error::Tool("--area must be at least 4 MiB for each volume".to_owned()));
+        }
+        eprintln!("{name}: filling {count} × {} MiB", volume_bytes >> 20);
+        let dir = tempfile::tempdir_in(dir).map_err(Error::io("create a data directory"))?;
+        let ((volumes, devices, helpers), backend) = (Default::default(), Backend::Files);
+        Ok(Self { kind, name, volumes, volume_bytes, devices, helpers, backend, dir })
     }
 
     fn start_holdfast(&mut self, count: u32, args: &[String]) -> Result<()> {
@@ -92,10 +117,7 @@ impl Subject {
                 setup = setup.with(["--wrapping-key", &format!("file:{}", key.display())]);
                 flags.push("--encrypted");
             }
-            Kind::HoldfastOther => {
-                let unset = || Error::Tool("set HOLDFAST_OTHER_BIN to a program".to_owned());
-                program = Some(std::env::var_os("HOLDFAST_OTHER_BIN").ok_or_else(unset)?.into());
-            }
+            Kind::HoldfastOther => program = Some(other_program()?),
             _ => {}
         }
         let nodes = Nodes::start(self.dir.path(), setup, program)?;

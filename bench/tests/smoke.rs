@@ -23,6 +23,15 @@ fn table_in(outcome: &Path) -> Table {
     Report::load(outcome).unwrap().measurements.remove(0).table
 }
 
+/// Copies the pages that `publish` rewrites, without their measurements.
+fn copy_manual(root: &Path) {
+    let path = |file: &str| root.join(file);
+    fs::create_dir(path("docs")).unwrap();
+    fs::write(path("README.md"), include_str!("../../README.md")).unwrap();
+    fs::write(path("docs/performance.md"), include_str!("../../docs/performance.md")).unwrap();
+    fs::write(path("docs/performance.json"), r#"{"measurements":[]}"#).unwrap();
+}
+
 fn measure(line: &str) -> Table {
     let (dir, mut bench) = bench(line);
     assert!(bench.status().unwrap().success());
@@ -35,10 +44,7 @@ fn measure(line: &str) -> Table {
 fn publish_continues_after_a_failed_table_and_rewrites_the_manual() {
     let (dir, mut bench) = bench("publish steady cpu snapshots");
     let path = |file: &str| dir.path().join(file);
-    fs::create_dir(path("docs")).unwrap();
-    fs::write(path("README.md"), include_str!("../../README.md")).unwrap();
-    fs::write(path("docs/performance.md"), include_str!("../../docs/performance.md")).unwrap();
-    fs::write(path("docs/performance.json"), r#"{"measurements":[]}"#).unwrap();
+    copy_manual(dir.path());
     // This file takes the place of the directory of `fast`, which runs first and has replaced `cpu`.
     fs::write(path("fast"), "").unwrap();
     let output = bench.output().unwrap();
@@ -60,6 +66,24 @@ fn publish_continues_after_a_failed_table_and_rewrites_the_manual() {
         assert!(get("Bytes written per byte") > 0.9 && get("Disk requests per write") > 0.0);
         assert!(get("Longest stall, ms") > 0.0 && get("Sequential read afterwards, MB/s") > 0.0);
     }
+}
+
+#[test]
+fn publish_measures_another_release_and_a_running_peer_in_the_same_rounds() {
+    let (dir, mut bench) = bench("publish peers");
+    copy_manual(dir.path());
+    let volume = dir.path().join("volume");
+    fs::write(&volume, "").unwrap();
+    bench.arg("--previous").arg(holdfast_tests::daemon::binary().unwrap());
+    bench.arg(format!("--running=file=--ioengine=psync --filename={}", volume.display()));
+    assert!(bench.status().unwrap().success());
+    let table = table_in(&dir.path().join("docs/performance.json"));
+    for column in ["Ratio, holdfast-other", "Ratio, file"] {
+        assert!(table.get("4k-randwrite-qd32, IOPS", column) > Some(0.0), "{table:?}");
+    }
+    let text = |file| fs::read_to_string(dir.path().join(file)).unwrap();
+    assert!(text("docs/performance.md").contains("holdfast-other is holdfast "));
+    assert!(text("docs/performance.json").contains("busy_percent"));
 }
 
 #[test]

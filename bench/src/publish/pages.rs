@@ -1,7 +1,7 @@
 //! Rewrites the generated blocks of the manual, which lie between `<!--NAME-->` and `<!--end-->`.
 
 use super::tables::{HEADLINES, TABLES};
-use crate::report::{Report, read, write};
+use crate::report::{BUSY_MARK, Report, busy_note, read, write};
 use holdfast_tests::{Error, Result};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -52,18 +52,29 @@ fn headlines(page: &str) -> Result<String> {
     let mut text = "| Measure | Result |\n|---|--:|\n".to_owned();
     for (label, [name, row, column]) in HEADLINES {
         let table = page[block(page, name)?].trim();
-        let figure =
-            if table.starts_with('|') { cell(table, row, column) } else { Some(UNMEASURED) };
+        let figure = if table.starts_with('|') {
+            cell(table, row, column)
+        } else {
+            Some(UNMEASURED.to_owned())
+        };
         let missing = || Error::Tool(format!("the table {name} lacks {row:?} for {column:?}"));
         text += &format!("| {label} | {} |\n", figure.ok_or_else(missing)?);
+    }
+    if text.contains(BUSY_MARK) {
+        text += &format!("\n{}\n", busy_note());
     }
     Ok(text)
 }
 
-fn cell<'a>(table: &'a str, row: &str, column: &str) -> Option<&'a str> {
+/// Returns a figure, with the mark of its row.
+fn cell(table: &str, row: &str, column: &str) -> Option<String> {
     let mut lines = table.lines().map(|line| line.split('|').map(str::trim));
     let at = lines.next()?.position(|heading| heading == column)?;
-    lines.find(|cells| cells.clone().nth(1) == Some(row))?.nth(at)
+    lines.find_map(|mut cells| {
+        let mark = cells.clone().nth(1)?.strip_prefix(row)?;
+        let figure = cells.nth(at).filter(|_| mark.chars().all(|it| it == BUSY_MARK))?;
+        Some(format!("{figure}{mark}"))
+    })
 }
 
 fn block(text: &str, name: &str) -> Result<Range<usize>> {
@@ -90,6 +101,19 @@ mod tests {
     fn the_readme_has_the_figures_of_the_page() {
         let (readme, expected) = (text(README), headlines(&text(PAGE)).unwrap());
         assert_eq!(readme[block(&readme, "figures").unwrap()].trim(), expected.trim());
+    }
+
+    #[test]
+    fn the_readme_repeats_the_mark_of_a_busy_row() {
+        let page = text(PAGE)
+            .replace(BUSY_MARK, "")
+            .replace("| Longest write, ms", "| Longest write, ms†");
+        let readme = headlines(&page).unwrap();
+        let marked: Vec<_> = readme.lines().filter(|line| line.contains(BUSY_MARK)).collect();
+        assert!(
+            marked.len() == 2 && marked[0].contains("longest write") && marked[1] == busy_note(),
+            "{readme}"
+        );
     }
 
     #[test]

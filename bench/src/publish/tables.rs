@@ -12,12 +12,23 @@ pub(super) struct Published {
     pub(super) shows: fn(&str) -> bool,
     /// The description of the plot, if the page has one.
     pub(super) plot: Option<&'static str>,
+    /// Whether it measures the previous release and the running peers too.
+    pub(super) has_peers: bool,
     /// The expected duration on two cores and a disk that writes 300 MB/s.
     pub(super) minutes: u64,
 }
 
 const fn table(name: &'static str, minutes: u64, command: &'static str) -> Published {
-    Published { name, command, alias: None, drives: None, shows: |_| true, plot: None, minutes }
+    Published {
+        name,
+        command,
+        alias: None,
+        drives: None,
+        shows: |_| true,
+        plot: None,
+        has_peers: false,
+        minutes,
+    }
 }
 
 fn is_rate(row: &str) -> bool {
@@ -34,6 +45,10 @@ const STEADY: &str = "sustain --peers holdfast-x3 --rows uniform --area 3GiB --s
     --exact -- --capacity 32GiB";
 const BURSTS: &str = "compare --peers floor,holdfast-x3 --area 1GiB --seconds 2 --logged 0 \
     --no-syscalls --jobs 4k-randwrite-qd1,4k-randwrite-qd32,4k-randread,1m -- --capacity 32GiB";
+/// Each write job fills the log twice, or runs for 20 s.
+const PEERS: &str = "compare --peers holdfast-x3,holdfast-other,ceph --area 1GiB --seconds 5 \
+    --logged 1GiB --seconds-max 20 --no-syscalls \
+    --jobs 4k-randwrite-qd1,4k-randwrite-qd32,4k-randread-qd32,4k-randrw70,1m -- --capacity 16GiB";
 const SECURITY: &str = "ratios --peers holdfast-x3,holdfast-tls,holdfast-encrypted --area 256MiB \
     --seconds 1 --jobs 4k-randwrite-qd32,1m -- --capacity 16GiB";
 
@@ -51,6 +66,7 @@ pub(super) const TABLES: &[Published] = &[
     Published { drives: FAST, ..table("stripes", 2, "fast --rows stripes --seconds 3") },
     Published { plot: Some("Writes in each second"), ..table("steady", 4, STEADY) },
     Published { shows: is_rate, plot: Some("Ratios to the floor"), ..table("bursts", 2, BURSTS) },
+    Published { shows: is_rate, has_peers: true, ..table("peers", 14, PEERS) },
     Published { drives: FAST, ..table("network", 1, "network --fast-drives") },
     Published {
         shows: |row| !row.ends_with("per transaction"),

@@ -1,9 +1,12 @@
 //! The table in which every scenario records its figures.
 
+use crate::busy::{BUSY_PERCENT_MAX, BusyMeter};
 use serde::{Deserialize, Serialize};
 
 /// The heading of a column of ratios begins with this.
 pub(crate) const RATIO: &str = "Ratio";
+/// Follows the label of a row for which the machine was too busy.
+pub(crate) const BUSY_MARK: char = '†';
 
 /// Figures by row and column, in the order in which they were first recorded.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -13,6 +16,9 @@ pub struct Table {
     pub timelines: Vec<(String, Vec<u64>)>,
     /// Sentences that explain missing figures, or departures from the command line.
     pub(crate) notes: Vec<String>,
+    /// Present while a scenario records its figures.
+    #[serde(skip)]
+    pub(crate) meter: Option<BusyMeter>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -20,17 +26,29 @@ pub(crate) struct Cell {
     pub(crate) row: String,
     pub(crate) column: String,
     pub(crate) rounds: Vec<f64>,
+    /// How busy the machine's CPUs were, in the rounds for which that is known.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    busy_percent: Vec<f64>,
 }
 
 impl Table {
     /// Adds one round's value. NaN and infinity stand for a figure that does not apply.
     pub(crate) fn record(&mut self, row: &str, column: &str, value: f64) {
+        let busy_percent = self.meter.as_mut().map_or(f64::NAN, BusyMeter::read);
+        self.record_at(row, column, value, busy_percent);
+    }
+
+    fn record_at(&mut self, row: &str, column: &str, value: f64, busy_percent: f64) {
+        let busy_percent = Vec::from_iter(busy_percent.is_finite().then(|| busy_percent.round()));
         match self.cells.iter_mut().find(|cell| cell.row == row && cell.column == column) {
             _ if !value.is_finite() => {}
-            Some(cell) => cell.rounds.push(value),
+            Some(cell) => {
+                cell.rounds.push(value);
+                cell.busy_percent.extend(busy_percent);
+            }
             None => {
-                let rounds = vec![value];
-                self.cells.push(Cell { row: row.into(), column: column.into(), rounds });
+                let (row, column) = (row.into(), column.into());
+                self.cells.push(Cell { row, column, rounds: vec![value], busy_percent });
             }
         }
     }
@@ -56,6 +74,11 @@ impl Table {
         self.cells.iter().find(|cell| cell.row == row && cell.column == column)
     }
 
+    /// The figures are medians, so the median round decides.
+    fn is_busy(&self, row: &str) -> bool {
+        self.cells.iter().any(|it| it.row == row && median(&it.busy_percent) > BUSY_PERCENT_MAX)
+    }
+
     fn labels(&self, label: fn(&Cell) -> &str) -> Vec<&str> {
         let mut seen = std::collections::HashSet::new();
         self.cells.iter().map(label).filter(|label| seen.insert(*label)).collect()
@@ -68,6 +91,7 @@ impl Table {
         for column in [None].into_iter().chain(columns.into_iter().map(Some)) {
             let mut texts = vec![column.unwrap_or("Measure").to_owned(), String::new()];
             texts.extend(rows.iter().map(|row| match column {
+                None if self.is_busy(row) => format!("{row}{BUSY_MARK}"),
                 None => (*row).to_owned(),
                 Some(column) => self.cell(row, column).map(Cell::text).unwrap_or_default(),
             }));
@@ -80,6 +104,9 @@ impl Table {
                     (_, Some(_)) => format!(" {text:>width$} |"),
                 };
             }
+        }
+        if rows.iter().any(|row| self.is_busy(row)) {
+            lines.push(format!("\n{}", busy_note()));
         }
         lines.extend(self.notes.iter().map(|note| format!("\n{note}")));
         lines.join("\n") + "\n"
@@ -95,6 +122,11 @@ impl Cell {
         let extreme = |pick: fn(f64, f64) -> f64| self.rounds.iter().copied().fold(f64::NAN, pick);
         format!("{text} ({}–{})", figure(extreme(f64::min)), figure(extreme(f64::max)))
     }
+}
+
+/// The footnote for [`BUSY_MARK`].
+pub(crate) fn busy_note() -> String {
+    format!("{BUSY_MARK}The CPUs were over {BUSY_PERCENT_MAX}% busy.")
 }
 
 /// The median, or NaN for an empty list.
@@ -136,6 +168,18 @@ mod tests {
         assert!(table.plot().unwrap().unwrap().contains("IOPS: 0.90"));
         table.timelines.push(("Steady".to_owned(), (0..180).map(|it| it * 300).collect()));
         assert!(table.plot().unwrap().unwrap().contains("Steady"));
+    }
+
+    #[test]
+    fn a_row_is_marked_if_the_machine_was_too_busy_in_most_rounds() {
+        let mut table = Table::default();
+        for (row, rounds) in [("calm", [99.0, 80.0, 10.0]), ("hot", [81.0, 10.0, 99.0])] {
+            rounds.into_iter().for_each(|percent| table.record_at(row, "a", 1.0, percent));
+        }
+        let stored: Table = serde_json::from_value(serde_json::to_value(table).unwrap()).unwrap();
+        let expected = "| Measure |    a |\n|---------|-----:|\n| calm    | 1.00 |\n| hot†    | 1.00 |\n\n\
+                        †The CPUs were over 80% busy.\n";
+        assert_eq!(stored.markdown(), expected);
     }
 
     #[test]

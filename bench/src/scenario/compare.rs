@@ -5,17 +5,17 @@ use crate::fio::{Figures, Job, Length, job};
 use crate::install::PERF;
 use crate::logs::log_bytes;
 use crate::sampling::Sample;
-use crate::subject::{Kind, Subject};
+use crate::subject::{Kind, RunningPeer, Subject, other_program};
 use crate::syscalls;
 use crate::work_dir::usable_bytes;
-use holdfast_tests::{Error, Result};
+use holdfast_tests::{Error, Result, command, tools};
 use std::collections::HashMap;
 use std::path::Path;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "compare",
     about: "Run the same fio jobs on several servers; ratios are to the floor, or else to the first",
-    options: "seconds=10 area=4GiB peers=holdfast-x3,floor,raw,qemu-nbd,quorum,ceph jobs logged \
+    options: "seconds=10 area=4GiB peers=holdfast-x3,floor,raw,qemu-nbd,quorum,ceph running jobs logged \
               seconds_max also_single no_install no_syscalls node_args",
     run,
 };
@@ -40,8 +40,8 @@ const METRICS: [(&str, Metric); 9] = [
 /// The results so far. A server's failure does not stop the measurement of the others.
 #[derive(Default)]
 struct Results {
-    rounds: HashMap<(&'static str, Kind, u32), (Figures, Sample)>,
-    syscalls: Vec<(&'static str, Kind, f64)>,
+    rounds: HashMap<(&'static str, String, u32), (Figures, Sample)>,
+    syscalls: Vec<(&'static str, String, f64)>,
     /// Why system calls cannot be counted.
     uncounted: Option<Error>,
     failures: Vec<String>,
@@ -60,27 +60,41 @@ fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
     results.uncounted = if options.no_syscalls { None } else { PERF.ensure(install).err() };
     let space = |kind: Kind| kind.space_bytes(options.area.0, log_bytes(&options.node_args));
     let groups = divide(&kinds, space, usable_bytes(dir)?)?;
+    if kinds.contains(&Kind::HoldfastOther) {
+        let version = tools::succeed(&mut command!(other_program()?, "--version"))?;
+        table.notes.push(format!("{} is {}.", Kind::HoldfastOther.id(), version.trim()));
+    }
+    // The running peers need no space here, and join the first group, to which the ratios refer.
+    let mut running = &options.running[..];
     for group in &groups {
         if groups.len() > 1 {
             let ids: Vec<_> = group.iter().map(|kind| kind.id()).collect();
             table.notes.push(format!("These ran apart from the others: {}.", ids.join(", ")));
         }
         for jobs in jobs.chunk_by(|a, b| a.1.volumes == b.1.volumes) {
-            results.measure(options, dir, group, jobs);
+            results.measure(options, dir, group, running, jobs);
         }
+        running = &[];
     }
-    let columns: Vec<_> = kinds.iter().map(|kind| kind.id()).collect();
+    let names = options.running.iter().map(|peer| peer.name.clone());
+    let columns: Vec<_> = kinds.iter().map(|kind| kind.id()).chain(names).collect();
     for (unit, metric) in METRICS {
         for (name, _) in &jobs {
             for round in 0..options.rounds {
-                let all = kinds.iter().map(|kind| results.rounds.get(&(*name, *kind, round)));
+                let all = columns.iter().map(|id| results.rounds.get(&(*name, id.clone(), round)));
+                let busy = all.clone().flatten().map(|(fio, _)| fio.busy_percent);
+                if let Some(meter) = &mut table.meter {
+                    meter.set(busy.fold(f64::NAN, f64::max));
+                }
                 let values = all.map(|it| it.map_or(f64::NAN, |(fio, used)| metric(fio, used)));
                 table.compare(&format!("{name}, {unit}"), &columns, &values.collect::<Vec<_>>());
             }
         }
     }
-    for (name, kind, calls) in results.syscalls {
-        table.record(&format!("{name}, system calls"), &kind.id(), calls);
+    // A count does not depend on the speed of the machine.
+    table.meter = None;
+    for (name, column, calls) in results.syscalls {
+        table.record(&format!("{name}, system calls"), &column, calls);
     }
     table.notes.extend(results.uncounted.map(|why| format!("System calls are missing: {why}")));
     if results.failures.is_empty() { Ok(()) } else { Err(Error::Tool(results.failures.join("\n"))) }
@@ -93,6 +107,7 @@ impl Results {
         options: &Options,
         dir: &Path,
         kinds: &[Kind],
+        running: &[RunningPeer],
         jobs: &[(&'static str, Job)],
     ) {
         let (volumes, mut subjects) = (jobs[0].1.volumes, Vec::new());
@@ -102,14 +117,20 @@ impl Results {
                 Err(error) => self.failures.push(format!("{}: {error}", kind.id())),
             }
         }
+        for peer in running.iter().filter(|_| volumes == 1) {
+            match Subject::of_running(peer, dir, options.area.0) {
+                Ok(subject) => subjects.push(subject),
+                Err(error) => self.failures.push(format!("{}: {error}", peer.name)),
+            }
+        }
         for round in 0..options.rounds {
             for &(name, job) in jobs {
                 for subject in &subjects {
-                    let step = format!("round {}, {name}, {}", round + 1, subject.kind.id());
+                    let step = format!("round {}, {name}, {}", round + 1, subject.name);
                     match subject.measure(job, length(options, job)) {
                         Ok(measured) => {
                             eprintln!("{step}: {:.0} IOPS", measured.0.iops());
-                            self.rounds.insert((name, subject.kind, round), measured);
+                            self.rounds.insert((name, subject.name.clone(), round), measured);
                         }
                         Err(error) => self.failures.push(format!("{step}: {error}")),
                     }
@@ -119,14 +140,16 @@ impl Results {
         }
         // A smoke run counts only for reads, which leave no background work to wait for.
         for &(name, job) in jobs.iter().filter(|(_, job)| !(options.smoke && job.writes())) {
-            for subject in subjects.iter().filter(|it| it.kind != Kind::Raw) {
+            for subject in
+                subjects.iter().filter(|it| !matches!(it.kind, Kind::Raw | Kind::Running))
+            {
                 if options.no_syscalls || self.uncounted.is_some() {
                     return;
                 }
                 let load = || subject.measure(job, Length::Seconds(COUNT_S.min(options.seconds)));
                 match subject.processes().and_then(|all| syscalls::count(&all, load)) {
                     Ok(((fio, _), n)) => {
-                        self.syscalls.push((name, subject.kind, n / fio.requests()))
+                        self.syscalls.push((name, subject.name.clone(), n / fio.requests()))
                     }
                     Err(error) => self.uncounted = Some(error),
                 }
@@ -146,7 +169,7 @@ fn length(options: &Options, job: Job) -> Length {
     }
 }
 
-/// Divides the servers into groups that fit on the disk together. Ceph always runs alone.
+/// Divides the servers into groups that fit on the disk together.
 fn divide(kinds: &[Kind], space: impl Fn(Kind) -> u64, usable: u64) -> Result<Vec<Vec<Kind>>> {
     let mut groups: Vec<Vec<Kind>> = Vec::new();
     for &kind in kinds {
@@ -155,8 +178,7 @@ fn divide(kinds: &[Kind], space: impl Fn(Kind) -> u64, usable: u64) -> Result<Ve
             return Err(Error::Tool(format!("{id} needs {mib} MiB; change --area or --dir")));
         }
         let fits = |group: &&mut Vec<Kind>| {
-            let all = || group.iter().copied().chain([kind]);
-            all().all(|it| it != Kind::Ceph) && all().map(&space).sum::<u64>() <= usable
+            group.iter().copied().chain([kind]).map(&space).sum::<u64>() <= usable
         };
         match groups.iter_mut().find(fits) {
             Some(group) => group.push(kind),
@@ -174,7 +196,7 @@ mod tests {
     #[test]
     fn servers_take_turns_if_they_fit_together() {
         let groups = |usable| divide(&[Floor, Quorum, Ceph, Raw], Kind::copies, usable);
-        assert_eq!(groups(99).unwrap(), [vec![Floor, Quorum, Raw], vec![Ceph]]);
+        assert_eq!(groups(99).unwrap(), [vec![Floor, Quorum, Ceph, Raw]]);
         assert_eq!(groups(4).unwrap(), [vec![Floor, Raw], vec![Quorum], vec![Ceph]]);
         assert!(groups(2).unwrap_err().to_string().contains("floor needs"));
     }

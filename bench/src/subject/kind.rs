@@ -45,6 +45,9 @@ pub(crate) enum Kind {
     TgtAlikeBridge,
     /// tgt behind qemu-nbd; one copy, not durable
     TgtBridge,
+    /// A server of `--running`
+    #[value(skip)]
+    Running,
 }
 
 impl Kind {
