@@ -113,12 +113,20 @@ pub(crate) fn fitting(mut config: RingConfig, bytes: u64) -> RingConfig {
         }
         let half = (config.segment_bytes / 2).next_multiple_of(BLOCK_BYTES as u32);
         config.segment_bytes = half.max(SEGMENT_BYTES_MIN);
+        config.segments = config.segments.saturating_mul(2);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_ring_with_too_large_segments_gets_more_and_smaller_ones() {
+        let config = RingConfig { segment_bytes: 16 << 20, segments: 4 };
+        assert_eq!(fitting(config, 15 << 20), RingConfig { segment_bytes: 2 << 20, segments: 7 });
+        assert_eq!(fitting(config, u64::MAX), config);
+    }
 
     #[test]
     fn spare_bytes_fill_the_holes_of_the_space_in_order() {
