@@ -10,6 +10,7 @@ pub mod i14_snapshots_are_exact;
 pub mod i15_space_is_freed_once;
 pub mod i1_one_writer;
 pub mod i20_nothing_without_a_cause;
+pub mod i21_pages_never_tear;
 pub mod i2_log_matching;
 pub mod i3_commit_is_forever;
 pub mod i4_acked_means_committed;
@@ -44,6 +45,7 @@ pub enum Invariant {
     I16RestorableTimesAreExact,
     I19StripesAreOneVolume,
     I20NothingWithoutACause,
+    I21PagesNeverTear,
     Liveness,
 }
 
@@ -68,6 +70,7 @@ impl fmt::Display for Invariant {
             Self::I16RestorableTimesAreExact => "I16 Restorable times are exact",
             Self::I19StripesAreOneVolume => "I19 Stripes are one volume",
             Self::I20NothingWithoutACause => "I20 Nothing without a cause",
+            Self::I21PagesNeverTear => "I21 Pages never tear",
             Self::Liveness => "Liveness",
         })
     }

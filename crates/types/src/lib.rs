@@ -42,6 +42,13 @@ pub const BLOCK_BYTES: usize = 4096;
 pub const SLOT_BYTES: usize = 65536;
 /// Blocks in a slot; a [`BlockMask`] has one bit for each.
 pub const SLOT_BLOCKS: usize = SLOT_BYTES / BLOCK_BYTES;
+/// The *atomic unit* (I21). What one request changes within an aligned range of this size takes
+/// effect entirely or not at all, because it is one log record and is read by one lookup.
+pub const ATOMIC_UNIT_BYTES: usize = SLOT_BYTES;
+const _: () = assert!(
+    RECORD_BYTES_MAX.is_multiple_of(ATOMIC_UNIT_BYTES)
+        && STRIPE_UNIT_BYTES.is_multiple_of(ATOMIC_UNIT_BYTES as u64)
+);
 /// The maximum payload of one log record. A larger request is split into several records.
 pub const RECORD_BYTES_MAX: usize = 256 * 1024;
 /// The maximum number of payload blocks in one log record.

@@ -218,6 +218,12 @@ mutants! {
     FaultUnnamed,
     /// A start opens a disk that has not answered its probe.
     HungDiskOpened,
+    /// A write that crosses a slot boundary is split into records one block after that boundary.
+    RecordEndsInsideSlot,
+    /// A partially zeroed block is logged apart from the other zeroed blocks of its slot.
+    ZeroedEdgeLoggedApart,
+    /// Each block of a write of a few blocks becomes a record of its own.
+    PageLoggedInParts,
 }
 
 /// Whether this build supports mutants. Released binaries assert at compile time that it does not.

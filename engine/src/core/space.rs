@@ -42,7 +42,7 @@ impl ReserveRequest {
         let same = !granted.is_empty();
         let until = match &write.body {
             _ if same => before.until,
-            // The blocks between the edges are discarded and need no space.
+            // The slots between those of the edges are discarded and need no space.
             WriteBody::Zero { keep_allocated: false, .. } => next.end(),
             _ => split::within(write.next, write.end(), RESERVE_BLOCKS_MAX),
         };

@@ -3,8 +3,13 @@
 //! A write is split at multiples of 256 KiB of the volume offset. Each part is split again into
 //! leading blocks, whole slots and trailing blocks, because a replica writes a record of whole
 //! slots directly to its final location instead of through the WAL.
+//!
+//! Every split is at a slot boundary, which keeps each atomic unit in one record (I21).
 
-use holdfast_types::{BlockNo, BlockRange, RECORD_BLOCKS_MAX, SLOT_BLOCKS};
+use holdfast_types::{
+    BlockNo, BlockRange, RECORD_BLOCKS_MAX, SLOT_BLOCKS,
+    mutant::{Mutant, active},
+};
 
 const SLOT: u64 = SLOT_BLOCKS as u64;
 const PIECE: u64 = RECORD_BLOCKS_MAX as u64;
@@ -16,7 +21,11 @@ pub(super) fn write(next: BlockNo, end: BlockNo) -> BlockRange {
     let piece_end = ((next / PIECE + 1) * PIECE).min(end);
     let slots_start = next.next_multiple_of(SLOT);
     let slots_end = piece_end / SLOT * SLOT;
-    let split_at = if slots_start >= slots_end {
+    let split_at = if active(Mutant::PageLoggedInParts) && end - next < SLOT {
+        next + 1
+    } else if active(Mutant::RecordEndsInsideSlot) && next < slots_start {
+        piece_end.min(slots_start + 1)
+    } else if slots_start >= slots_end {
         piece_end
     } else if next < slots_start {
         slots_start
@@ -40,6 +49,22 @@ pub(super) fn discard(next: BlockNo, end: BlockNo, slots: u64) -> BlockRange {
     assert!(next < end, "the range to split is empty");
     let split_at = ((next / SLOT + slots) * SLOT).min(end);
     BlockRange::new(BlockNo::new(next), split_at - next)
+}
+
+/// Returns the slot's part of a write of zeroes to `next .. end`. If it has a partial block, all of
+/// that part is logged as data, because a discard beside that block would be a second record.
+pub(super) fn zeroed_slot(next: BlockNo, end: BlockNo) -> BlockRange {
+    let blocks = zeroed_unit();
+    BlockRange::new(next, (blocks - next.get() % blocks).min(end.get() - next.get()))
+}
+
+/// Returns the first block of the last slot of a write of zeroes that ends at `end`.
+pub(super) fn last_zeroed_slot(end: BlockNo) -> BlockNo {
+    BlockNo::new((end.get() - 1) / zeroed_unit() * zeroed_unit())
+}
+
+fn zeroed_unit() -> u64 {
+    if active(Mutant::ZeroedEdgeLoggedApart) { 1 } else { SLOT }
 }
 
 /// Locates `block` in the buffers of a write that begins at `start`. The buffers are split at
@@ -85,6 +110,7 @@ mod tests {
                 let mut whole_slots = 0;
                 for (at, count) in all(start, end, write) {
                     assert!(count <= PIECE && at / PIECE == (at + count - 1) / PIECE);
+                    assert!(at == start || at % SLOT == 0, "{start}..{end} is split inside a slot");
                     if BlockRange::new(BlockNo::new(at), count).is_slot_aligned() {
                         whole_slots += count / SLOT;
                     }

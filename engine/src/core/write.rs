@@ -10,8 +10,8 @@ use super::{
     Requests, VolumeSettings,
 };
 use super::{Time, space::ReserveRequest, split};
-use holdfast_io::Buf;
-use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, block_crc};
+use holdfast_io::{Buf, BufPool};
+use holdfast_types::{BLOCK_BYTES, BlockRange, block_crc};
 use holdfast_wire::{BlockCrcs, Credits, RecordOp};
 
 /// A long write yields to the next write whenever it reaches a multiple of this block number, so
@@ -44,8 +44,8 @@ pub(super) struct NextRecord {
 #[derive(Clone, Copy)]
 enum RecordSource {
     Payload,
-    HeadEdge,
-    TailEdge,
+    /// Zeroes within one slot, with a partially zeroed block at one end or at both.
+    Edges,
     Zeroes,
     None,
 }
@@ -53,7 +53,6 @@ enum RecordSource {
 impl NextRecord {
     pub(super) fn next(write: &Write, discard_slots: u64) -> Self {
         let (next, end) = (write.next, write.end());
-        let one = BlockRange::new(next, 1);
         match &write.body {
             WriteBody::Filling(_) => {
                 unreachable!("the payload is frozen before the write is sequenced")
@@ -64,17 +63,17 @@ impl NextRecord {
             WriteBody::Discard => {
                 Self { range: split::discard(next, end, discard_slots), data: RecordSource::None }
             }
-            WriteBody::Zero { head: Some(_), .. } if next == write.range.start => {
-                Self { range: one, data: RecordSource::HeadEdge }
-            }
-            WriteBody::Zero { tail, keep_allocated, .. } => {
-                let end = if tail.is_some() { BlockNo::new(end.get() - 1) } else { end };
-                match (next < end, keep_allocated) {
-                    (false, _) => Self { range: one, data: RecordSource::TailEdge },
-                    (true, true) => {
+            WriteBody::Zero { head, tail, keep_allocated } => {
+                let slot = split::zeroed_slot(next, end);
+                let has_edge = head.is_some() && next == write.range.start
+                    || tail.is_some() && slot.end() == end;
+                let end = if tail.is_some() { split::last_zeroed_slot(end) } else { end };
+                match (has_edge, keep_allocated) {
+                    (true, _) => Self { range: slot, data: RecordSource::Edges },
+                    (false, true) => {
                         Self { range: split::write(next, end), data: RecordSource::Zeroes }
                     }
-                    (true, false) => Self {
+                    (false, false) => Self {
                         range: split::discard(next, end, discard_slots),
                         data: RecordSource::None,
                     },
@@ -87,14 +86,13 @@ impl NextRecord {
     pub(super) fn cost(&self) -> Credits {
         match self.data {
             RecordSource::None => Credits::of_discard(self.range),
-            RecordSource::Payload
-            | RecordSource::HeadEdge
-            | RecordSource::TailEdge
-            | RecordSource::Zeroes => Credits::of_write(self.range),
+            RecordSource::Payload | RecordSource::Edges | RecordSource::Zeroes => {
+                Credits::of_write(self.range)
+            }
         }
     }
 
-    fn payload(&self, write: &Write) -> Option<Buf> {
+    fn payload(&self, write: &Write, pool: &BufPool) -> Option<Buf> {
         match (self.data, &write.body) {
             (RecordSource::Payload, WriteBody::Data(pieces)) => {
                 let (piece, at) = split::locate_block(write.range.start, self.range.start);
@@ -106,8 +104,19 @@ impl NextRecord {
                     piece.slice(at..at + bytes)
                 })
             }
-            (RecordSource::HeadEdge, WriteBody::Zero { head, .. }) => head.clone(),
-            (RecordSource::TailEdge, WriteBody::Zero { tail, .. }) => tail.clone(),
+            (RecordSource::Edges, WriteBody::Zero { head, tail, .. }) => {
+                let bytes = self.range.bytes() as usize;
+                let mut data = pool.alloc(bytes);
+                data.fill(0);
+                if let Some(head) = head.as_ref().filter(|_| self.range.start == write.range.start)
+                {
+                    data[..BLOCK_BYTES].copy_from_slice(head);
+                }
+                if let Some(tail) = tail.as_ref().filter(|_| self.range.end() == write.end()) {
+                    data[bytes - BLOCK_BYTES..].copy_from_slice(tail);
+                }
+                Some(data.freeze())
+            }
             (RecordSource::Zeroes, _) => Some(Buf::zeroes(self.range.bytes() as usize)),
             _ => None,
         }
@@ -270,7 +279,7 @@ impl Sequencer<'_> {
     fn assign_lsn(&mut self, id: OpId, record: &NextRecord) {
         let Some(write) = self.requests.ops.write_mut(id) else { return };
         let range = record.range;
-        let op = match record.payload(write) {
+        let op = match record.payload(write, &self.volume.pool) {
             Some(data) if self.encryption.is_encrypted() => {
                 let (data, auths) = self.encryption.encrypt(&self.volume.pool, write, range, data);
                 let crcs: BlockCrcs = data.chunks_exact(BLOCK_BYTES).map(block_crc).collect();

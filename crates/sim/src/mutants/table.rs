@@ -113,4 +113,7 @@ pub const CASES: &[MutantCase] = &[
     (OneStripeFenced, Stripes, I19StripesAreOneVolume, 3),
     (RevertUnmarked, Stripes, I19StripesAreOneVolume, 0),
     (QueuesKeepClaims, Nvme, I6ReadsAreLinearizable, 49),
+    (RecordEndsInsideSlot, Cluster, I21PagesNeverTear, 0),
+    (ZeroedEdgeLoggedApart, Cluster, I21PagesNeverTear, 0),
+    (PageLoggedInParts, Stripes, I21PagesNeverTear, 0),
 ];

@@ -47,6 +47,7 @@ mod network_faults;
 mod node_faults;
 mod outbound;
 mod packet;
+mod page_checks;
 mod params;
 mod patch_checks;
 mod placement;
@@ -209,6 +210,8 @@ pub struct World {
     questions: u64,
     volumes: Vec<VolumeFacts>,
     clients: Vec<Client>,
+    /// The bytes that each write of a client covers.
+    written: BTreeMap<WriteId, std::ops::Range<u64>>,
     /// The logical clock of the client histories.
     moment: u64,
     last_write: u64,

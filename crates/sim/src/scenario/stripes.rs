@@ -29,7 +29,7 @@ use holdfast_engine::{
 };
 use holdfast_io::BufPool;
 use holdfast_types::{
-    BLOCK_BYTES, Epoch, STRIPE_UNIT_BYTES as UNIT, SnapshotId, StripeId, VolumeId,
+    BLOCK_BYTES, BlockRange, Epoch, STRIPE_UNIT_BYTES as UNIT, SnapshotId, StripeId, VolumeId,
 };
 use std::{
     cell::{Cell, RefCell},
@@ -208,6 +208,8 @@ impl World {
                     began: self.step.get(),
                     acked: u64::MAX,
                     blocks,
+                    is_page: BlockRange::covering(offset, blocks as u64 * BLOCK).slots().count()
+                        == 1,
                 });
                 submit(Op::Write {
                     offset,

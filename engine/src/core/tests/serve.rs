@@ -190,7 +190,7 @@ fn large_discards_enter_the_log_a_few_at_a_time_and_let_writes_pass() {
 }
 
 #[test]
-fn write_zeroes_frees_whole_blocks_and_merges_partial_ones() {
+fn write_zeroes_frees_blocks_except_in_the_slots_of_partial_ones() {
     let mut rig = TestEngine::serving(1);
     let zero = |offset, len, keep_allocated| Op::WriteZeroes { offset, len, keep_allocated };
     rig.request(1, 1, zero(512, 3 * 4096, false));
@@ -199,8 +199,17 @@ fn write_zeroes_frees_whole_blocks_and_merges_partial_ones() {
     rig.read_done(1, 8);
     assert_eq!(
         rig.turn(),
-        ["append 0 after 5/11 commit 11: 12 write 0+1 7*512+0*3584, 13 discard 1+2, \
-          14 write 3+1 0*512+8*3584"]
+        ["append 0 after 5/11 commit 11: 12 write 0+4 7*512+0*12288+8*3584"],
+        "the part of a slot is one record"
+    );
+    rig.ack(0, 12);
+    rig.turn();
+    rig.request(1, 4, zero(15 * 4096, 19 * 4096 + 512, false));
+    assert_eq!(rig.turn(), ["read 0 34+1 at 12"]);
+    rig.read_done(1, 8);
+    assert_eq!(
+        rig.turn(),
+        ["append 0 after 5/12 commit 12: 13 discard 15+17, 14 write 32+3 0*8704+8*3584"]
     );
     rig.ack(0, 14);
     rig.turn();

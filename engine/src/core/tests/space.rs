@@ -214,7 +214,7 @@ fn a_write_that_runs_out_of_space_half_way_fails_and_keeps_order() {
 
 /// Space that is reserved but neither used nor released would leak.
 #[test]
-fn write_zeroes_reserves_only_its_edge_blocks() {
+fn write_zeroes_reserves_only_the_slots_of_its_edges() {
     let mut rig = TestEngine::serving(1);
     rig.credits(0, credits(0, 1 << 30));
     let zeroes = |keep_allocated| Op::WriteZeroes { offset: 512, len: 1 << 20, keep_allocated };
@@ -222,13 +222,13 @@ fn write_zeroes_reserves_only_its_edge_blocks() {
     rig.turn();
     rig.read_done(1, 7);
     rig.read_done(1, 8);
-    assert_eq!(rig.turn(), ["reserve 0 0+1"]);
+    assert_eq!(rig.turn(), ["reserve 0 0+16"]);
     rig.reserved(true);
     let commands = rig.turn();
     assert_eq!(
         commands,
         [
-            "append 0 after 5/11 commit 11: 12 write 0+1 7*512+0*3584, 13 discard 1+255",
+            "append 0 after 5/11 commit 11: 12 write 0+16 7*512+0*65024, 13 discard 16+240",
             "reserve 0 256+1"
         ]
     );
@@ -310,7 +310,7 @@ fn a_member_that_has_not_answered_is_not_asked_again() {
     rig.turn();
     rig.read_done(1, 7);
     rig.read_done(1, 8);
-    assert_eq!(rig.turn(), ["reserve 0 0+1", "reserve 1 0+1", "reserve 2 0+1"]);
+    assert_eq!(rig.turn(), ["reserve 0 0+16", "reserve 1 0+16", "reserve 2 0+16"]);
     rig.reserved(true);
     rig.reserved(true);
     let commands = rig.turn();

@@ -5,6 +5,7 @@ use super::{
     drive::{Drive, ReplicaLocation},
     engine_host::EngineHost,
     machine::Process,
+    page_checks::WatchedPages,
 };
 use crate::{
     disk::PowerCutMode,
@@ -61,6 +62,7 @@ pub(super) struct WatchedEngine {
     /// That acknowledgement may still be in transit, so it counts until the member's next promise
     /// shows the damage to this engine.
     acked_before_damage: BTreeMap<ReplicaLocation, RecordId>,
+    pages: WatchedPages,
 }
 
 pub(super) fn end_of(report: &VolumeReport, lsn: Lsn) -> RecordId {
@@ -138,6 +140,7 @@ impl World {
         let Some(index) = self.volume_of(engine.stripe()) else { return };
         let key = (node, engine.epoch());
         let Some(watched) = self.volumes[index].engines.get_mut(&key) else { return };
+        watched.pages.event(engine, event);
         match event {
             ToEngine::Request { session, request } => {
                 if let Op::Write { data, .. } = &request.op
@@ -211,6 +214,9 @@ impl World {
                     }
                 }
                 _ => {}
+            }
+            if let Some(watched) = self.volumes[index].engines.get_mut(&key) {
+                watched.pages.command(command)?;
             }
         }
         Ok(())

@@ -386,6 +386,9 @@ impl World {
         let read_only = writes >= WRITES_MAX || !self.clients[index].writes;
         let ask = self.draw_ask(index, read_only);
         let (begun, since_ns) = (self.next_moment(), self.now_ns());
+        if let ClientOp::Write(span, id) = ask {
+            self.written.insert(id, span.offset..span.offset + span.len);
+        }
         let quiescent = !self.in_fault_phase;
         let (history, client) = (&mut self.volumes[volume].clients, index as u64);
         if let Some((id, span, zeroes)) = ask.change() {

@@ -110,6 +110,7 @@ impl World {
             questions: 0,
             volumes: Vec::new(),
             clients: Vec::new(),
+            written: BTreeMap::new(),
             moment: 0,
             last_write: 0,
             base: Instant::now(),

@@ -2,7 +2,7 @@
 
 use super::engine::SimStripe;
 use crate::invariants::{
-    Invariant::{I16RestorableTimesAreExact, I19StripesAreOneVolume},
+    Invariant::{I16RestorableTimesAreExact, I19StripesAreOneVolume, I21PagesNeverTear},
     Violation, ensure,
 };
 use bytes::Buf;
@@ -24,6 +24,8 @@ pub(super) struct Write {
     pub(super) began: u64,
     pub(super) acked: u64,
     pub(super) blocks: usize,
+    /// Whether the write lies within one atomic unit.
+    pub(super) is_page: bool,
 }
 
 pub(super) struct Cut {
@@ -110,8 +112,14 @@ impl Observed {
     }
 
     /// A state must have every write that was acknowledged before `requested`, or before one of its
-    /// own writes began.
+    /// own writes began. It must not have a part of a page.
     fn check_cut(&self, what: &str, state: &State, requested: u64) -> Result<(), Violation> {
+        let torn = state.stored.iter().find(|(number, blocks)| {
+            self.writes[**number].is_page && self.writes[**number].blocks != **blocks
+        });
+        ensure(I21PagesNeverTear, torn.is_none(), || {
+            format!("{what} has a part of a page; the write and its stored blocks are {torn:?}")
+        })?;
         let newest = state.stored.last_key_value().map(|(number, _)| *number);
         let is_due = |number, write: &Write| {
             write.acked < requested

@@ -12,7 +12,8 @@ use super::{
 use crate::{
     history::{BlockOp, Location},
     invariants::{
-        Invariant::I9NoSilentCorruption, Violation, ensure, i6_reads_are_linearizable, liveness,
+        Invariant::I9NoSilentCorruption, Violation, ensure, i6_reads_are_linearizable,
+        i21_pages_never_tear, liveness,
     },
     model::WriteId,
 };
@@ -50,10 +51,13 @@ impl World {
         match (pending.ask, result) {
             (ClientOp::Read(span), Ok(ClientReply::Data(data))) => {
                 self.counters.operations += 1;
+                let mut found = Vec::new();
                 for (location, bytes) in span.locations(unit).zip(data.chunks(unit as usize)) {
                     let id = read_as(location, bytes)?;
                     self.volumes[volume].clients.read(location, id, step);
+                    found.push((span.offset + found.len() as u64 * unit, id));
                 }
+                i21_pages_never_tear::check_read(&found, &self.written)?;
             }
             (ClientOp::Status(span), Ok(ClientReply::Runs(runs))) => {
                 self.counters.operations += 1;
