@@ -7,6 +7,7 @@ use super::{
     command::Fields as _,
 };
 use holdfast_block::Geometry;
+use holdfast_types::ATOMIC_UNIT_BYTES;
 
 pub(super) const IDENTIFY_BYTES: usize = 4096;
 /// Revision 1.4.0 of the base specification.
@@ -100,10 +101,15 @@ impl Namespace {
         for at in [0, 8, 16] {
             data.put_u64(at, geometry.size_bytes / u64::from(block_bytes));
         }
-        data[24] = 1 << 4; // NSFEAT: the preferred sizes are valid
+        data[24] = 1 << 1 | 1 << 4; // NSFEAT: the atomic and the preferred sizes are valid
         data[30] = 1; // NMIC: shared between controllers
         data[31] = 0xff; // RESCAP: persistence, all six types, and IEKEY as of revision 1.3
         data[33] = 0b1001; // DLFEAT: deallocated blocks are zero, and Write Zeroes can deallocate
+        // NAWUN, NAWUPF, NABSN, NABSPF. The boundaries start at block 0 (NABO). The controller's AWUN
+        // and AWUPF stay at one block, because they would also hold across a boundary.
+        for at in [34, 36, 40, 44] {
+            data.put_u16(at, (ATOMIC_UNIT_BYTES as u32 / block_bytes - 1) as u16);
+        }
         // NPWG, NPWA, NPDG, NPDA, NOWS
         for at in [64, 66, 68, 70, 72] {
             data.put_u16(at, (geometry.preferred_block_bytes / block_bytes - 1) as u16);

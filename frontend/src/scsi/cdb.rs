@@ -114,6 +114,8 @@ pub(super) enum Cdb {
     },
     Read(Blocks),
     Write(Blocks),
+    /// WRITE ATOMIC (16) of SBC-4. Once its range is checked, it runs as a `Write`.
+    WriteAtomic(Blocks),
     WriteAndVerify(Blocks, ByteCheck),
     Verify(Blocks, ByteCheck),
     OrWrite(Blocks),
@@ -195,6 +197,9 @@ pub(super) fn decode(cdb: &[u8]) -> Result<Cdb, Sense> {
         op::WRITE_6 | op::WRITE_10 | op::WRITE_12 | op::WRITE_16 => {
             unprotected(cdb).map(Cdb::Write)
         }
+        // An `ATOMIC BOUNDARY` is not supported, so the block count has the usual position.
+        op::WRITE_ATOMIC_16 if u16_at(cdb, 10) != 0 => Err(Sense::cdb(10)),
+        op::WRITE_ATOMIC_16 => unprotected(cdb).map(Cdb::WriteAtomic),
         op::WRITE_AND_VERIFY_10 | op::WRITE_AND_VERIFY_12 | op::WRITE_AND_VERIFY_16 => {
             match check(cdb)? {
                 ByteCheck::One => Err(Sense::cdb(1)),

@@ -76,6 +76,7 @@ pub(super) fn execute(
         | Cdb::LbaStatus { .. }
         | Cdb::Read(_)
         | Cdb::Write(_)
+        | Cdb::WriteAtomic(_)
         | Cdb::WriteAndVerify(..)
         | Cdb::Verify(..)
         | Cdb::OrWrite(_)

@@ -2,6 +2,7 @@
 
 use super::{multi_step::SAME_BYTES_MAX, nexus::TRANSFER_BYTES_MAX, unit::UnitIdentity};
 use holdfast_block::Geometry;
+use holdfast_types::ATOMIC_UNIT_BYTES;
 
 const VENDOR: &[u8; 8] = b"HOLDFAST";
 const PRODUCT: &[u8; 16] = b"VOLUME          ";
@@ -16,6 +17,11 @@ const LONG_PAGE_BYTES: usize = 60;
 
 /// The maximum number of descriptors in an UNMAP, which fill 4 KiB.
 pub(super) const UNMAP_RANGES_MAX: u32 = 256;
+
+/// The length and alignment of a WRITE ATOMIC. SBC-4 cannot describe a boundary that writes must not
+/// cross, so only one size can be offered. This is the page size of InnoDB (ADR 0137).
+pub(super) const ATOMIC_WRITE_BYTES: u32 = 16 << 10;
+const _: () = assert!(ATOMIC_UNIT_BYTES.is_multiple_of(ATOMIC_WRITE_BYTES as usize));
 
 /// Standard INQUIRY data (SPC-4, 6.6.2).
 pub(super) fn standard(identity: &UnitIdentity, is_unit: bool) -> Vec<u8> {
@@ -75,7 +81,7 @@ fn characteristics() -> Vec<u8> {
     body
 }
 
-/// The Block Limits page (SBC-3, 6.6.3).
+/// The Block Limits page (SBC-3, 6.6.3), with the atomic fields of SBC-4.
 fn limits(identity: &UnitIdentity, geometry: &Geometry) -> Vec<u8> {
     let blocks = |bytes: u32| (bytes / geometry.logical_block_bytes).to_be_bytes();
     let preferred = blocks(geometry.preferred_block_bytes);
@@ -90,6 +96,10 @@ fn limits(identity: &UnitIdentity, geometry: &Geometry) -> Vec<u8> {
     // The alignment is valid, and zero.
     body[28] = 0x80;
     body[36..40].copy_from_slice(&blocks(SAME_BYTES_MAX));
+    // The maximum length, the alignment and the length granularity of a WRITE ATOMIC.
+    for at in [40, 44, 48] {
+        body[at..at + 4].copy_from_slice(&blocks(ATOMIC_WRITE_BYTES));
+    }
     body
 }
 

@@ -9,7 +9,7 @@ use super::{
 };
 use holdfast_block::{BlockError, Extent, Op, Payload, Reply, Segments};
 use holdfast_io::{Buf, BufPool};
-use holdfast_types::{BLOCK_BYTES, STRIPE_UNIT_BYTES};
+use holdfast_types::{ATOMIC_UNIT_BYTES, STRIPE_UNIT_BYTES};
 use std::collections::VecDeque;
 
 /// The maximum bytes that a WRITE SAME covers, which a slow disk writes within a second. Initiators
@@ -157,7 +157,8 @@ impl SameWrite {
             let keep_allocated = !self.unmap;
             return WorkStep::Ask(Op::WriteZeroes { offset, len: left, keep_allocated });
         };
-        let len = left.min(CHUNK_BYTES);
+        // Chunks end at multiples of their size, so that none ends inside an atomic unit (I21).
+        let len = left.min(CHUNK_BYTES - offset % CHUNK_BYTES);
         let mut data = Payload::alloc(&self.pool, offset, len as usize);
         // Every piece is a multiple of the block size, so no remainder is skipped.
         for copy in data.parts_mut().flat_map(|part| part.chunks_exact_mut(block.len())) {
@@ -356,4 +357,4 @@ fn unmap_next(ranges: &mut VecDeque<(u64, u64)>) -> WorkStep {
     }
 }
 
-const _: () = assert!(CHUNK_BYTES.is_multiple_of(BLOCK_BYTES as u64));
+const _: () = assert!(CHUNK_BYTES.is_multiple_of(ATOMIC_UNIT_BYTES as u64));

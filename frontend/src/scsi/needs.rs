@@ -3,7 +3,7 @@
 use super::{
     ExpectedTransfer, UnitIdentity,
     cdb::{Blocks, ByteCheck, Cdb},
-    inquiry::compare_blocks_max,
+    inquiry::{ATOMIC_WRITE_BYTES, compare_blocks_max},
     multi_step::{CHUNK_BYTES, SAME_BYTES_MAX},
     nexus::TRANSFER_BYTES_MAX,
     sense::Sense,
@@ -51,6 +51,7 @@ impl Cdb {
             | Self::StartStop { load: Some(false) }
             | Self::PreventRemoval(true)
             | Self::Write(_)
+            | Self::WriteAtomic(_)
             | Self::WriteAndVerify(..)
             | Self::OrWrite(_)
             | Self::CompareAndWrite(_)
@@ -86,6 +87,7 @@ impl Cdb {
         matches!(
             self,
             Self::Write(_)
+                | Self::WriteAtomic(_)
                 | Self::WriteAndVerify(..)
                 | Self::OrWrite(_)
                 | Self::CompareAndWrite(_)
@@ -99,6 +101,7 @@ impl Cdb {
         match self {
             Self::Read(blocks)
             | Self::Write(blocks)
+            | Self::WriteAtomic(blocks)
             | Self::WriteAndVerify(blocks, _)
             | Self::Verify(blocks, _)
             | Self::OrWrite(blocks)
@@ -199,6 +202,18 @@ pub(super) fn demand(
                 Cdb::Verify(_, check) => Cdb::Verify(fewer, check),
                 _ => Cdb::OrWrite(fewer),
             };
+        }
+        Cdb::WriteAtomic(blocks) => {
+            let (page, bytes) = (u64::from(ATOMIC_WRITE_BYTES), blocks.count * block);
+            if bytes != 0 && bytes != page {
+                return Err(Sense::cdb(12).into());
+            }
+            if !demand.offset.is_multiple_of(page) {
+                return Err(Sense::cdb(2).into());
+            }
+            // Unlike a WRITE, it is never truncated to the data that the initiator offers.
+            demand.takes_exactly(bytes, offered.min(bytes as u32))?;
+            demand.cdb = Cdb::Write(blocks);
         }
         Cdb::CompareAndWrite(blocks) => demand
             .takes_exactly(2 * blocks.count * block, offered)

@@ -36,6 +36,7 @@ pub(super) const VERIFY_16: u8 = 0x8f;
 pub(super) const PRE_FETCH_16: u8 = 0x90;
 pub(super) const SYNCHRONIZE_CACHE_16: u8 = 0x91;
 pub(super) const WRITE_SAME_16: u8 = 0x93;
+pub(super) const WRITE_ATOMIC_16: u8 = 0x9c;
 pub(super) const SERVICE_ACTION_IN_16: u8 = 0x9e;
 pub(super) const REPORT_LUNS: u8 = 0xa0;
 pub(super) const MAINTENANCE_IN: u8 = 0xa3;
@@ -140,6 +141,7 @@ pub(super) static ROWS: &[OpcodeEntry] = &[
     blocks!(16, PRE_FETCH_16, 0x02),
     blocks!(16, SYNCHRONIZE_CACHE_16, 0x02),
     blocks!(16, WRITE_SAME_16, 0x09),
+    blocks!(16, WRITE_ATOMIC_16, CACHE),
     action(
         READ_CAPACITY_16,
         &[SERVICE_ACTION_IN_16, 0x1f, 0, 0, 0, 0, 0, 0, 0, 0, FF, FF, FF, FF, 0, 0x04],

@@ -123,3 +123,15 @@ fn a_silent_host_loses_its_controller() {
     let ticks = [9, 18, 20].map(|seconds| path.controller.tick(at(seconds)));
     assert_eq!(ticks, [Ok(()), Ok(()), Err(ControllerEnd::KeepAliveExpired)]);
 }
+
+#[test]
+fn only_the_namespace_offers_atomic_writes_and_only_between_its_boundaries() {
+    let mut path = Path::new(&volume());
+    let word = |data: &[u8], at: usize| u16::from_le_bytes([data[at], data[at + 1]]);
+    let namespace = path.fetch(0, command(6, &[0], 4096));
+    assert_eq!(namespace[24] & 0b10, 0b10, "NSABP");
+    // NAWUN, NAWUPF, NACWU, NABSN, NABO, NABSPF
+    assert_eq!([34, 36, 38, 40, 42, 44].map(|at| word(&namespace, at)), [127, 127, 0, 127, 0, 127]);
+    let controller = path.fetch(0, command(6, &[1], 4096));
+    assert_eq!([526, 528].map(|at| word(&controller, at)), [0, 0], "AWUN and AWUPF");
+}

@@ -110,3 +110,11 @@ fn write_protection_can_be_changed_and_nothing_else() {
     assert_eq!(usize::from(long[1]), long.len() - 2);
     assert_eq!(long[7], 8, "a block descriptor");
 }
+
+#[test]
+fn block_limits_offer_atomic_writes_of_16_kib() {
+    let page = Host::ready().page(0xb0);
+    let fields: Vec<u32> =
+        page[44..].as_chunks().0.iter().map(|it| u32::from_be_bytes(*it)).collect();
+    assert_eq!(fields, [32, 32, 32, 0, 0]);
+}

@@ -189,6 +189,8 @@ fn write_same_repeats_a_block_and_zeroes_take_no_space() {
     let count = 3000;
     let same = ten(0x41, 0, 5, count);
     assert_eq!(host.command(&same, out(1), &pattern).status, Good);
+    let offsets: Vec<u64> = host.device.log.borrow().iter().map(|(_, offset)| *offset).collect();
+    assert_eq!(offsets, [5 * BLOCK as u64, 1 << 20], "no request may end inside an atomic unit");
     assert!(host.read(5, count).chunks(BLOCK).all(|block| block == pattern));
     assert_eq!(
         (host.read(4, 1), host.read(5 + u32::from(count), 1)),
@@ -276,4 +278,28 @@ fn failures_of_the_device_become_sense_data() {
         assert_eq!(code(&host.command(&ten(0x28, 0, 0, 1), In(512), &[])), read);
         assert_eq!(code(&host.command(&ten(0x2a, 0, 0, 1), out(1), &[0; BLOCK])), write);
     }
+}
+
+#[test]
+fn write_atomic_stores_one_aligned_page_or_nothing() {
+    let mut host = Host::ready();
+    let page = [7; 32 * BLOCK];
+    assert_eq!(host.command(&sixteen(0x9c, 0x08, 96, 32), out(32), &page).status, Good);
+    assert_eq!(host.device.log.take(), [("write", 96 * BLOCK as u64)]);
+    assert_eq!(host.read(96, 32), page);
+    host.device.log.take();
+    let with_boundary = 32 << 16 | 32;
+    for (lba, count, sent, sense) in [
+        (112, 32, 32, (0x24, 0)),
+        (0, 8, 8, (0x24, 0)),
+        (96, 64, 64, (0x24, 0)),
+        (0, with_boundary, 32, (0x24, 0)),
+        (BLOCKS, 32, 32, (0x21, 0)),
+        (0, 32, 16, (0x0e, 0x03)),
+    ] {
+        let answer = host.command(&sixteen(0x9c, 0, lba, count), out(sent), &vec![9; sent * BLOCK]);
+        assert_eq!(code(&answer), sense, "{count} blocks at {lba}");
+    }
+    assert_eq!(host.command(&sixteen(0x9c, 0, 0, 0), out(0), &[]).status, Good);
+    assert_eq!(host.device.log.take(), []);
 }

@@ -15,9 +15,10 @@ const LARGE_BLOCKS: &str = "GetLBAStatus.UnmapSingle";
 /// This test sends a block of 0xff with the UNMAP bit and expects zeroes, although SBC-4 (4.7.3.4.4)
 /// requires that block to be written. Its WRITE SAME (16) counterpart correctly sends zeroes.
 const EXPECTS_LOST_WRITE: &str = "WriteSame10.UnmapUntilEnd";
+/// This test writes up to 256 blocks at once, whatever the MAXIMUM ATOMIC TRANSFER LENGTH is.
+const IGNORES_ATOMIC_LIMIT: &str = "WriteAtomic16.Simple";
 /// The suites for unsupported features, which may be skipped.
-const UNSUPPORTED: [&str; 5] =
-    ["ExtendedCopy", "ReceiveCopyResults", "Sanitize", "NoMedia", "WriteAtomic16"];
+const UNSUPPORTED: [&str; 4] = ["ExtendedCopy", "ReceiveCopyResults", "Sanitize", "NoMedia"];
 
 #[test]
 fn every_valid_test_of_libiscsi_passes() {
@@ -83,6 +84,13 @@ fn run_all(stripes: &str) {
                 assert!(failures[0].contains("did not read back"), "{output}");
             }
             _ if test == EXPECTS_LOST_WRITE => failed.push(format!("{test} did not read its data")),
+            Verdict::Failed(output) if test == IGNORES_ATOMIC_LIMIT => {
+                // Of the eight multiples of 32 blocks at each end of the disk, only the first is valid.
+                let refusals = output.lines().filter(|it| it.contains("INVALID_FIELD_IN_CDB"));
+                let failures = output.lines().filter(|it| it.contains(".c:"));
+                assert_eq!((refusals.count(), failures.count()), (14, 14), "{output}");
+            }
+            _ if test == IGNORES_ATOMIC_LIMIT => failed.push(format!("{test} was not refused")),
             Verdict::Passed => passed += 1,
             Verdict::Skipped => {
                 skipped.insert(test.split('.').next().unwrap());
