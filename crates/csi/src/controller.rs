@@ -21,7 +21,7 @@ use crate::{
     Config,
     capability::VolumeUsageMode,
     ids::VolumeHandle,
-    parameters::{Parameters, is_luks},
+    parameters::{Parameters, atomic_pages, is_luks},
     proto::{self, controller_server::Controller, controller_service_capability::rpc},
     status::{found, missing, of_api, require},
     topology,
@@ -88,6 +88,7 @@ impl ControllerService {
         usages: &[VolumeUsageMode],
         context: &HashMap<String, String>,
     ) -> Result<(), Status> {
+        usages.iter().try_for_each(|usage| atomic_pages(context, usage).map(drop))?;
         if usages.iter().any(|usage| usage.share().is_some()) {
             self.shares()?;
             if is_luks(context)? {

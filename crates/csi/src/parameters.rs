@@ -2,11 +2,13 @@
 
 use crate::{
     backup_policy::{self, BackupPolicy},
+    capability::VolumeUsageMode,
     ids::is_name,
     longhorn,
     schedules::{self, SNAPSHOT_PREFIX, SNAPSHOTS_MAX},
 };
 use holdfast_api::types::{SetSchedule, VolumePatch, VolumeStatus, ZoneRule};
+use holdfast_device::Fs;
 use holdfast_values::{duration, is_keyword, list, size, trim};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tonic::Status;
@@ -16,11 +18,14 @@ const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
 /// The parameters that a class accepts. `MUTABLE` lists those that can be changed later.
 const KNOWN: &str = "replicas, minReplicas, tags, zones, local, blockSize, mkfsOptions, encryption, \
                      nfsOptions, snapshotSchedules, backupTarget, backupSchedules, protectionRetention, \
-                     maxIops, maxBandwidth, burstSeconds, weight, stripes, crossZoneReads, reserve, trash";
+                     maxIops, maxBandwidth, burstSeconds, weight, stripes, crossZoneReads, reserve, trash, \
+                     atomicPages";
 const MUTABLE: &str = "replicas, minReplicas, tags, zones, local, maxIops, maxBandwidth, burstSeconds, weight, \
      crossZoneReads, reserve";
 /// The parameter and volume context key that holds options for `mkfs`.
 pub(crate) const MAKE_OPTIONS: &str = "mkfsOptions";
+/// The parameter and volume context key that asks for a file system whose pages never tear.
+const ATOMIC_PAGES: &str = "atomicPages";
 /// Further options for the nodes' mounts of a ReadWriteMany file system.
 pub(crate) const NFS_OPTIONS: &str = "nfsOptions";
 /// The parameter and volume context key that names an [`Encryption`].
@@ -67,6 +72,9 @@ impl Parameters {
                 }
                 // Readers of the context compare this value literally.
                 ENCRYPTION => drop(found.context.insert(name.clone(), keyword(value))),
+                ATOMIC_PAGES => {
+                    found.context.insert(name.clone(), switch(name, value)?.to_string());
+                }
                 MAKE_OPTIONS | NFS_OPTIONS => {
                     drop(found.context.insert(name.clone(), value.clone()))
                 }
@@ -151,6 +159,25 @@ impl Parameters {
 pub(crate) fn make_options(context: &HashMap<String, String>) -> Vec<String> {
     let options = context.get(MAKE_OPTIONS).map_or("", String::as_str);
     options.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Whether a volume's context asks for atomic pages. That has no effect on a raw block device.
+///
+/// # Errors
+/// It asks for them, but the volume is used with a file system that cannot keep pages whole.
+pub(crate) fn atomic_pages(
+    context: &HashMap<String, String>,
+    usage: &VolumeUsageMode,
+) -> Result<bool, Status> {
+    let is_wanted = context.get(ATOMIC_PAGES).map_or(Ok(false), |it| switch(ATOMIC_PAGES, it))?;
+    let may_tear =
+        usage.share().is_some() || usage.files.as_ref().is_some_and(|it| it.fs != Fs::Ext4);
+    if is_wanted && may_tear {
+        return Err(Status::invalid_argument(format!(
+            "{ATOMIC_PAGES} needs ext4 that is not ReadWriteMany; use another storage class"
+        )));
+    }
+    Ok(is_wanted)
 }
 
 /// The parameters of a snapshot class or a group snapshot class.
@@ -307,6 +334,22 @@ mod tests {
     }
 
     #[test]
+    fn atomic_pages_need_ext4_on_one_node_or_a_raw_device() {
+        let ask = |value, fs: Option<Fs>, shared| {
+            let class = Parameters::of_new(&map(&[("atomicPages", value)]), &map(&[])).unwrap();
+            let files = fs.map(|fs| crate::capability::FilesystemUsage { fs, options: Vec::new() });
+            let usage = VolumeUsageMode { shared, read_only: false, single_writer: false, files };
+            atomic_pages(&class.context, &usage).ok()
+        };
+        assert_eq!([ask("True", Some(Fs::Ext4), false), ask("true", None, true)], [Some(true); 2]);
+        assert_eq!(
+            [ask("true", Some(Fs::Xfs), false), ask("true", Some(Fs::Ext4), true)],
+            [None; 2]
+        );
+        assert_eq!(ask("false", Some(Fs::Xfs), true), Some(false));
+    }
+
+    #[test]
     fn invalid_parameters_are_refused_by_name() {
         let good = [("replicas", "2"), ("tags", "ssd, fast"), ("csi.storage.k8s.io/pvc/name", "a")];
         let found = Parameters::of_new(&map(&good), &map(&[("replicas", "3")])).unwrap();
@@ -320,6 +363,7 @@ mod tests {
             ("local", "best-effort"),
             ("snapshotSchedules", "hourly=1h/1001"),
             ("encryption", "true"),
+            ("atomicPages", "16k"),
         ] {
             let refused = Parameters::of_new(&map(&[bad]), &map(&[])).unwrap_err();
             assert!(refused.message().contains(bad.0), "{refused}");

@@ -43,6 +43,7 @@ pub(crate) fn of_device(error: Error) -> Status {
         | Error::NoListener(_)
         | Error::NotEncrypted(_)
         | Error::NotEmpty { .. }
+        | Error::TearsPages { .. }
         | Error::Taken { .. }
         | Error::InUse { .. } => Code::FailedPrecondition,
         Error::System { .. } | Error::Program(_) | Error::Helper(_) => Code::Internal,

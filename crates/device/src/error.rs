@@ -53,6 +53,14 @@ pub enum Error {
         "volume {0} is not encrypted, and only an empty, writable volume can be formatted with LUKS"
     )]
     NotEncrypted(String),
+    /// Atomic pages were requested, but the device or its file system could split a page.
+    #[error("volume {volume} cannot have atomic pages, because {why}")]
+    TearsPages {
+        /// The name of the volume.
+        volume: String,
+        /// The cause and its remedy.
+        why: String,
+    },
     /// Another file system occupies the mount point.
     #[error("{dir} is where {other} is mounted")]
     Taken {

@@ -1,7 +1,7 @@
 //! Formats empty devices, and checks, mounts and grows their file systems.
 
 use crate::{
-    Error, ListedDevice,
+    Error, ListedDevice, atomic_pages,
     contents::{self, Contents},
     mkfs,
     program::run,
@@ -58,6 +58,9 @@ pub struct Mount {
     pub fs: Fs,
     /// Additional arguments for `mkfs`.
     pub make_options: Vec<String>,
+    /// Whether aligned pages must never tear. An empty volume gets suitable clusters, so `fs` must be
+    /// ext4, and a file system or device that could split a page is refused.
+    pub atomic_pages: bool,
     /// Options for mount(8), such as `noatime`.
     pub options: Option<String>,
     /// Whether the volume is read-only, in which case it is neither formatted nor repaired.
@@ -70,15 +73,16 @@ pub struct Mount {
 /// file system that is smaller than its device is grown; [`growth_failure`] reports if that fails.
 ///
 /// # Errors
-/// The volume holds other data than a file system, its file system is damaged, or the mount point
-/// is occupied.
+/// The volume holds other data than a file system, its file system is damaged, the mount point
+/// is occupied, or the requested atomic pages are not possible.
 pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, Error> {
     let path = device.top();
     let cannot = || Error::system(format!("mount on {}", mount.dir.display()));
     std::fs::create_dir_all(&mount.dir).map_err(cannot())?;
     let dir = mount.dir.canonicalize().map_err(cannot())?;
+    let check_pages = || if mount.atomic_pages { atomic_pages::check(device) } else { Ok(()) };
     if mountinfo::of_device(path).iter().any(|there| there.dir == dir) {
-        return Ok(None);
+        return check_pages().map(|()| None);
     }
     if let Some(there) = mountinfo::on(&dir) {
         return Err(Error::Taken { dir, other: there.what });
@@ -92,7 +96,9 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
     let made = match contents::of(device).await? {
         Contents::Nothing if mount.read_only => return Err(not_empty("nothing".to_owned())),
         Contents::Nothing => {
-            mkfs::make(mount.fs, &mount.make_options, path)?;
+            let mut options = mount.make_options.clone();
+            options.extend(mount.atomic_pages.then(atomic_pages::make_options).unwrap_or_default());
+            mkfs::make(mount.fs, &options, path)?;
             Some(mount.fs)
         }
         Contents::Unknown => return Err(not_empty("data that is not a file system".to_owned())),
@@ -112,6 +118,7 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
             }
         },
     };
+    check_pages()?;
     if is_first_mount && kind == "btrfs" {
         separate_btrfs(path, mount.read_only).map_err(Error::system(format!(
             "mount {} beside another btrfs file system with the same UUID",

@@ -18,6 +18,7 @@
 //! Commands ([`attach()`], [`detach()`], [`list`]) and helpers coordinate through files in
 //! `/run/holdfast/device` ([`DeviceRecord`]).
 
+mod atomic_pages;
 mod attach;
 mod bind;
 mod certificates;

@@ -1,4 +1,4 @@
-//! Reads and changes the few superblock fields that matter when a clone is mounted.
+//! Reads and changes the few superblock fields that matter when a file system is mounted.
 
 use std::{fs::File, io, os::unix::fs::FileExt as _, path::Path};
 use uuid::Uuid;
@@ -53,6 +53,18 @@ pub(crate) fn size_bytes(kind: &str, device: &File) -> Option<u64> {
         }
         _ => None,
     }
+}
+
+/// Returns the size of an ext4 file system's clusters, or `None` unless it is ext4 with `bigalloc`.
+pub(crate) fn ext4_cluster_bytes(device: &File) -> io::Result<Option<u64>> {
+    const MAGIC: u16 = 0xef53;
+    const RO_COMPAT_BIGALLOC: u32 = 0x200;
+    let block = read(device, 1024)?;
+    let number = |offset| u32::from_le_bytes(field(&block, offset));
+    let (log_cluster_size, ro_compat) = (number(0x1c), number(0x64));
+    let has_clusters =
+        u16::from_le_bytes(field(&block, 0x38)) == MAGIC && ro_compat & RO_COMPAT_BIGALLOC != 0;
+    Ok(1024_u64.checked_shl(log_cluster_size).filter(|_| has_clusters))
 }
 
 /// Whether the kernel would refuse this btrfs file system because another one with the same UUID is

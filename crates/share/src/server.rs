@@ -196,6 +196,7 @@ impl Running {
             dir: root.to_owned(),
             fs: self.share.fs,
             make_options: self.share.make_options.clone(),
+            atomic_pages: false,
             options: Some(options),
             read_only: false,
         };

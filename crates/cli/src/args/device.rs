@@ -73,6 +73,11 @@ pub(crate) struct DeviceAttachArgs {
     /// The file system for an empty volume.
     #[arg(long, value_enum, default_value_t = Fs::Ext4)]
     pub(crate) fs: Fs,
+    /// Format an empty volume so that direct writes of aligned pages up to 64 KiB never tear, and
+    /// refuse a file system or device on which they could. Needs ext4. PostgreSQL must still keep
+    /// `full_page_writes`.
+    #[arg(long, requires = "mount")]
+    pub(crate) atomic_pages: bool,
     /// Options for mount(8), such as noatime [default: none]
     #[arg(long, value_name = "OPTIONS", requires = "mount")]
     pub(crate) mount_options: Option<String>,

@@ -15,7 +15,7 @@ use holdfast_api::{
     types::{AttachVolume, ErrorCode, Expect, Reason, Status, VolumeStatus},
 };
 use holdfast_device::{
-    DeviceSpec, Error, LinkState, ListedDevice, Mount, attach, detach, find, list, now,
+    DeviceSpec, Error, Fs, LinkState, ListedDevice, Mount, attach, detach, find, list, now,
 };
 use holdfast_types::advice;
 use std::{path::absolute, process::ExitCode, slice};
@@ -116,7 +116,11 @@ async fn run_supervisor(hand_over: bool) -> Result<(), Failure> {
 }
 
 async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailure> {
-    // This check comes first, so that a command that cannot succeed changes nothing.
+    // These checks come first, so that a command that cannot succeed changes nothing.
+    if args.atomic_pages && args.fs != Fs::Ext4 {
+        let why = "--atomic-pages needs ext4; leave out --fs".to_owned();
+        return Err(AttachFailure::Fatal(why.into()));
+    }
     holdfast_device::needs_root()?;
     let name = args.name.as_str();
     let client = args.api.client().await.map_err(AttachFailure::Retry)?;
@@ -153,7 +157,8 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
     if let Some(dir) = &args.mount {
         let dir = absolute(dir).map_err(|error| AttachFailure::Fatal(error.to_string().into()))?;
         let options = args.mount_options.clone();
-        let mount = Mount { dir, fs: args.fs, make_options: Vec::new(), options, read_only };
+        let (fs, atomic_pages) = (args.fs, args.atomic_pages);
+        let mount = Mount { dir, fs, make_options: Vec::new(), atomic_pages, options, read_only };
         holdfast_device::mount(&device, &mount).await?;
     }
     Ok(find(name).unwrap_or(device))

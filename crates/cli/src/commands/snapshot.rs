@@ -181,6 +181,7 @@ async fn attach(args: &SnapshotAttachArgs) -> Result<(), Failure> {
         mount: args.mount.clone(),
         certificates: args.certificates.clone(),
         fs: Fs::Ext4,
+        atomic_pages: false,
         mount_options: None,
         take_over: false,
         read_only: true,

@@ -8,7 +8,7 @@ use crate::{
     capability::VolumeUsageMode,
     ids::VolumeHandle,
     journal,
-    parameters::{is_luks, make_options},
+    parameters::{atomic_pages, is_luks, make_options},
     proto,
     status::{missing, of_api, of_device, require},
 };
@@ -31,6 +31,7 @@ pub(super) struct StageRequest {
     /// The attachment is writable only so that its first node can replay the journal.
     is_for_replay: bool,
     make_options: Vec<String>,
+    atomic_pages: bool,
     /// The LUKS passphrase, if the volume is encrypted.
     passphrase: Option<String>,
 }
@@ -53,6 +54,7 @@ impl StageRequest {
             return Err(missing("NFS server in its publish context"));
         }
         let make_options = make_options(&request.volume_context);
+        let atomic_pages = atomic_pages(&request.volume_context, &usage)?;
         let passphrase = match request.secrets.get(PASSPHRASE) {
             _ if !is_luks(&request.volume_context)? => None,
             Some(text) if (1..=PASSPHRASE_BYTES_MAX).contains(&text.len()) => Some(text.clone()),
@@ -62,7 +64,8 @@ impl StageRequest {
                 )));
             }
         };
-        let asked = Self { dir, usage, attachment, is_for_replay, make_options, passphrase };
+        let asked =
+            Self { dir, usage, attachment, is_for_replay, make_options, atomic_pages, passphrase };
         Ok((request.volume_id, asked))
     }
 }
@@ -173,14 +176,15 @@ impl NodeService {
 
 /// Attaches, unlocks and mounts the device, and skips each step that is already done.
 async fn bring_up(order: &DeviceSpec, asked: StageRequest, read_only: bool) -> Result<(), Error> {
-    let StageRequest { dir, usage, make_options, passphrase, .. } = asked;
+    let StageRequest { dir, usage, make_options, atomic_pages, passphrase, .. } = asked;
     let mut device = attach(order)?;
     if let Some(passphrase) = passphrase {
         device = unlock(device, passphrase.as_bytes(), read_only).await?;
     }
     if let Some(files) = usage.files {
         let options = (!files.options.is_empty()).then(|| files.options.join(","));
-        mount(&device, &Mount { dir, fs: files.fs, make_options, options, read_only }).await?;
+        let wanted = Mount { dir, fs: files.fs, make_options, atomic_pages, options, read_only };
+        mount(&device, &wanted).await?;
     }
     Ok(())
 }

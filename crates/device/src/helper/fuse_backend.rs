@@ -8,7 +8,10 @@ use super::{
     run_blocking,
     uplink::{Uplink, geometry},
 };
-use crate::fuse::{self, DetachedMount, Server};
+use crate::{
+    atomic_pages::limit_loop_requests,
+    fuse::{self, DetachedMount, Server},
+};
 use holdfast_block::BlockDevice as _;
 use holdfast_frontend::nbd::Mode;
 use holdfast_io::loop_device;
@@ -55,7 +58,12 @@ pub(super) async fn serve_device(helper: &Helper, offer: Option<Offer>) -> Resul
     };
     let keep = async {
         let device = match inherited {
-            Some(device) => device,
+            Some(device) => {
+                // An earlier release has not set the limit.
+                let inherited = device.clone();
+                thread::spawn(move || limit_loop_requests(&inherited));
+                device
+            }
             None => fuse.create_loop_device(helper, name).await?,
         };
         fuse.handle_signals(helper, device).await
@@ -107,6 +115,7 @@ impl FuseDevice {
         let created = run_blocking(move || {
             let file = tree.ok_or(io::ErrorKind::NotFound)?.open()?;
             loop_device::lay(&file, &name, block_bytes, read_only)
+                .inspect(|device| limit_loop_requests(device))
         });
         let device = created.await.map_err(cannot("create a loop device"))?;
         helper.publish_device(device.clone())?;
