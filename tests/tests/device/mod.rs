@@ -1,5 +1,6 @@
 //! Tests local block devices while their nodes fail and recover.
 
+mod atomic_pages;
 mod backups;
 mod client;
 mod commands;
@@ -15,6 +16,7 @@ mod shares;
 mod snapshots;
 mod standby;
 mod takeover;
+mod torn_pages;
 
 use holdfast_testkit::Wait;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
