@@ -46,7 +46,7 @@ pub const CASES: &[MutantCase] = &[
     (ServesBeforeEpochStart, Cluster, I6ReadsAreLinearizable, 66),
     (LeaseFromReceipt, Cluster, I6ReadsAreLinearizable, 9),
     (LeaseRenewedAfterFence, Cluster, I6ReadsAreLinearizable, 34),
-    (UncommittedRead, Cluster, I6ReadsAreLinearizable, 2),
+    (UncommittedRead, Cluster, I6ReadsAreLinearizable, 10),
     (PeerChecksumIgnored, Cluster, I9NoSilentCorruption, 11),
     (LeaseForgottenAtRestart, Cluster, I6ReadsAreLinearizable, 64),
     (LeaseFromOne, Cluster, I6ReadsAreLinearizable, 7),
