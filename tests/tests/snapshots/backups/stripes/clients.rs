@@ -10,6 +10,7 @@ use crate::{
 };
 use holdfast_testkit::nbd::WRITE_ZEROES;
 use holdfast_tests::{command, tools};
+use holdfast_types::SLOT_BYTES;
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -76,7 +77,8 @@ fn a_request_may_cover_several_units_of_each_stripe() {
         )
     };
     let (offset, len) = (MIB + 512, BYTES - 2 * MIB - 1024);
-    let edges = [(0, MIB + 4096), (BYTES - MIB - 4096, MIB + 4096)];
+    // The slots of the two partial blocks stay allocated.
+    let edges = [(0, MIB + SLOT_BYTES), (BYTES - MIB - SLOT_BYTES, MIB + SLOT_BYTES)];
     for (flags, expected) in [(NO_HOLE, &[(0, BYTES)][..]), (0, &edges)] {
         model.rotate_left(5 * MIB);
         assert_eq!(client.write(0, &model), 0);
