@@ -97,7 +97,9 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
         Contents::Nothing if mount.read_only => return Err(not_empty("nothing".to_owned())),
         Contents::Nothing => {
             let mut options = mount.make_options.clone();
-            options.extend(mount.atomic_pages.then(atomic_pages::make_options).unwrap_or_default());
+            if mount.atomic_pages {
+                options.extend(atomic_pages::make_options());
+            }
             mkfs::make(mount.fs, &options, path)?;
             Some(mount.fs)
         }

@@ -41,7 +41,7 @@ fn mariadb_without_doublewrite_survives_power_cuts_that_tear_the_control() {
 }
 
 #[test]
-#[ignore = "takes a quarter of an hour; prints the outcome of each cut"]
+#[ignore = "takes up to half an hour; prints the outcome of each cut"]
 fn a_hundred_power_cuts() {
     in_scratch(|dir| prove(dir, 100));
 }
