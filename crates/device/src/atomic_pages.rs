@@ -5,7 +5,11 @@
 
 use crate::{DeviceKind, Error, ListedDevice, superblock, sysfs};
 use holdfast_types::ATOMIC_UNIT_BYTES;
-use std::{fs::File, io, path::Path};
+use std::{
+    fs::{self, File},
+    io,
+    path::Path,
+};
 
 const UNIT_KIB: u64 = ATOMIC_UNIT_BYTES as u64 >> 10;
 /// The smallest memory page, each of which can take one of a request's segments.
@@ -63,12 +67,29 @@ impl Queue {
     }
 }
 
-/// Checks that neither the device nor the file system on it would split an aligned page.
+/// Whether ext4 is mounted from `device` with `data=journal`, which sends direct writes through the
+/// page cache. The kernel's list includes the options that come from the superblock.
+fn journals_data(device: &Path) -> io::Result<bool> {
+    let name = device.canonicalize()?;
+    let dir = Path::new("/proc/fs/ext4").join(name.file_name().unwrap_or_default());
+    match fs::read_to_string(dir.join("options")) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        options => Ok(options?.lines().any(|option| option == "data=journal")),
+    }
+}
+
+/// Checks that neither the device nor the file system on it would split an aligned page. The mount
+/// options are checked only while the file system is mounted.
 pub(crate) fn check(device: &ListedDevice) -> Result<(), Error> {
     let cannot = || Error::system(format!("inspect {}", device.name.display()));
     let queue = Queue::of(&device.record.device, device.record.kind).map_err(cannot())?;
     let cluster_bytes = File::open(device.top()).and_then(|it| superblock::ext4_cluster_bytes(&it));
     let flaw = match cluster_bytes.map_err(cannot())? {
+        _ if journals_data(device.top()).map_err(cannot())? => Some(
+            "its file system has the option data=journal, which turns direct I/O off; mount it with \
+             data=ordered"
+                .to_owned(),
+        ),
         Some(bytes) if bytes >= ATOMIC_UNIT_BYTES as u64 => queue.flaw(),
         _ => Some(format!(
             "its file system is not ext4 with clusters of {UNIT_KIB} KiB; copy the files to a new \

@@ -142,6 +142,10 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
         command.arg("-o").arg(options.join(","));
     }
     run(command.arg(path).arg(&dir), &[0])?;
+    if let Err(refusal) = check_pages() {
+        unmount(&dir, true).map_err(cannot())?;
+        return Err(refusal);
+    }
     if must_grow && let Err(error) = grow(device, &dir) {
         let volume = &device.record.order.source.volume;
         tracing::warn!(volume, %error, "the file system is mounted, but cannot grow to the volume's size");

@@ -41,6 +41,10 @@ type Slot = usize;
 /// The cookie of the relay's own `IDENTIFY`, which no slot has.
 const OWN_COOKIE: u64 = u64::MAX;
 
+/// The unsent bytes at which requests stay in the queue. A request can be dropped from there when
+/// its client leaves, but not from the outbox (ADR 0138).
+const OUTBOX_BYTES: usize = 1 << 20;
+
 /// A request that has not been answered yet.
 struct InFlightRequest {
     /// The request's position in submission order.
@@ -241,7 +245,7 @@ impl RelayCore {
         }
     }
 
-    /// Moves the queued requests that need not wait to the outbox.
+    /// Moves the queued requests that need not wait to the outbox, while it has room.
     fn forward(&mut self) {
         let Some(mut connection) = self.connection.take_if(|it| it.admitted) else { return };
         let mut at = 0;
@@ -250,7 +254,7 @@ impl RelayCore {
                 // The client is gone and the engine has not started the request, so drop it.
                 self.queue.remove(at);
                 self.forget(slot);
-            } else if self.has_to_wait(slot) {
+            } else if connection.outbox.bytes() >= OUTBOX_BYTES || self.has_to_wait(slot) {
                 at += 1;
             } else {
                 self.queue.remove(at);
@@ -304,6 +308,7 @@ impl RelayCore {
         if let Some(connection) = &mut self.connection {
             connection.outbox.advance(bytes, |never| never);
         }
+        self.forward();
     }
 
     /// Returns the buffers for the next read from the engine's node.

@@ -357,6 +357,28 @@ fn requests_of_a_closed_session_are_not_forwarded() {
     assert_eq!(core.gather().1, 32);
 }
 
+#[test]
+fn a_stalled_connection_keeps_one_write_of_the_clients_that_have_left() {
+    const BYTES: usize = 2 << 20;
+    let pool = BufPool::new(0);
+    let mut core = RelayCore::new(pool.clone(), ClientIdentity::random());
+    admit(&mut core, None);
+    for id in 0..8 {
+        let (session, offset) = (Rc::new(Session::new(SessionId(id))), id * BYTES as u64);
+        let op = Op::Write { offset, data: Payload::alloc(&pool, offset, BYTES) };
+        core.submit(&session, Request { tag: 1, context: Context::new(Instant::now(), None), op });
+        if id < 7 {
+            session.close();
+        }
+    }
+    let mut sent = 0;
+    while let total @ 1.. = { core.gather().1 } {
+        core.sent(total);
+        sent += total;
+    }
+    assert_eq!(sent, 2 * (32 + BYTES), "only the first write and the live client's are sent");
+}
+
 /// Takes the one request that the relay has to send, and answers it.
 fn answer(core: &mut RelayCore, error: Option<Errno>) -> u16 {
     let (pieces, total) = core.gather();

@@ -68,5 +68,11 @@ fn the_option_formats_with_clusters_and_refuses_what_could_tear() {
         let device = Device::attach(cluster, 0, &name, &atomic).unwrap();
         assert_eq!(std::fs::read_to_string(mount.join("file")).unwrap(), "holdfast");
         device.detach().unwrap();
+
+        let device = Device::attach(cluster, 0, &name, &plain[..2]).unwrap();
+        tools::succeed(&mut command!("tune2fs", "-o", "journal_data", device.path())).unwrap();
+        assert!(refusal(&device, &atomic).contains("data=journal"));
+        assert!(!mount.join("file").exists(), "a refused file system is not mounted");
+        device.detach().unwrap();
     });
 }
