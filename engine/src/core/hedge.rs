@@ -29,12 +29,14 @@ const COST_MS: u64 = 1000;
 const COST_BYTES: u64 = 1 << 20;
 /// The budget covers a usual queue depth at once.
 const BUDGET_MS: u64 = 128 * COST_MS;
+/// The shared budget delays a volume's next hedge by at most this long.
+const DEBT_MS_MAX: u64 = 10_000;
 /// A queue that moves excuses a longer wait only if no other member is much better.
 const QUEUED_MS_MAX: u64 = 2000;
 /// A queue explains a wait of up to this multiple of its delay, and is much better than another at
 /// the same factor.
 const QUEUE_FACTOR: u64 = 2;
-/// A drive with this delay has no capacity to spare, so all its volumes share one budget.
+/// A drive with this delay has no capacity to spare.
 const SPARE_DELAY_US: u64 = 50_000;
 
 /// A volume's budget for hedges, and the members that have been late.
@@ -44,6 +46,9 @@ pub(super) struct Hedges {
     search_ms: u64,
     /// The boot clock time at which the budget is full again.
     repaid_ms: u64,
+    /// The same for a second budget, which applies only while no other drive has capacity to spare.
+    /// The volumes of a drive share it, so each pays for all of them.
+    shared_repaid_ms: u64,
     /// The members that fetches use only as a last resort.
     avoided: MemberSet,
     /// The avoided members that have answered nothing since they were late.
@@ -143,6 +148,7 @@ impl Hedges {
     fn begin_search(&mut self, time: &Time) {
         self.search_ms = time.awake_ms + SEARCH_EVERY_MS;
         self.repaid_ms = self.repaid_ms.max(time.boot_ms);
+        self.shared_repaid_ms = self.shared_repaid_ms.max(time.boot_ms);
         for member in self.avoided.without(self.silent).iter() {
             if time.boot_ms >= self.settled_ms[usize::from(member.0)] + AVOID_MS {
                 self.avoided.remove(member);
@@ -155,6 +161,17 @@ impl Hedges {
 fn is_much_better(other: ReadQueue, queue: ReadQueue) -> bool {
     other.delay_us * QUEUE_FACTOR < queue.delay_us
         && (other.delay_us < SPARE_DELAY_US || other.service_us * QUEUE_FACTOR < queue.service_us)
+}
+
+/// Returns the fewest volumes on a drive that could take a hedge, if all those drives are busy.
+fn sharers(fetch: &Fetch, members: &Members, time: &Time) -> Option<u64> {
+    let others =
+        members.iter().filter(|it| it.is(LinkState::Streaming) && !fetch.on.contains(it.id));
+    let busy = others.map(|member| {
+        let drive = member.drive.fresh(time)?;
+        (u64::from(drive.read_delay_us) >= SPARE_DELAY_US).then(|| u64::from(drive.volumes).max(1))
+    });
+    busy.min().flatten()
 }
 
 fn is_late(fetch: &Fetch, time: &Time) -> bool {
@@ -178,20 +195,24 @@ impl ReadHandler<'_> {
         if self.encryption.is_locked() {
             return;
         }
+        let spent_ms = self.time.boot_ms + BUDGET_MS;
         for (_, id, part) in self.find_late_fetches() {
-            if self.requests.hedges.repaid_ms >= self.time.boot_ms + BUDGET_MS {
+            if self.requests.hedges.repaid_ms >= spent_ms {
                 return;
             }
-            if !self.lacks_lease(part)
+            let fetch = self.requests.ops.get(id).and_then(|op| peek(&op.kind, part));
+            let sharers = fetch.and_then(|fetch| sharers(fetch, self.members, self.time));
+            if (sharers.is_none() || self.requests.hedges.shared_repaid_ms < spent_ms)
+                && !self.lacks_lease(part)
                 && let Some(member) = self.ask_next(id, part)
                 && let Some(op) = self.requests.ops.get_mut(id)
                 && let Some(fetch) = fetch_of(&mut op.kind, part)
             {
                 fetch.hedge = Some(member);
-                let drive = self.members.get(member).and_then(|it| it.drive.fresh(self.time));
-                let busy = drive.filter(|it| u64::from(it.read_delay_us) >= SPARE_DELAY_US);
-                let sharers = busy.map_or(1, |it| u64::from(it.volumes).max(1));
-                self.requests.hedges.repaid_ms += (cost_ms(fetch) * sharers).min(BUDGET_MS);
+                let hedges = &mut self.requests.hedges;
+                hedges.repaid_ms += cost_ms(fetch);
+                let shared_ms = hedges.shared_repaid_ms + cost_ms(fetch) * sharers.unwrap_or(0);
+                hedges.shared_repaid_ms = shared_ms.min(spent_ms + DEBT_MS_MAX);
                 self.requests.stats.hedged();
             }
         }

@@ -200,6 +200,10 @@ impl Overflow {
                 for member in fetch.unanswered.iter() {
                     self.backlogs[usize::from(member.0)].add(work(fetch));
                 }
+                // Large reads in a long queue are answered less often than the measurement lasts.
+                if !fetch.on.is_empty() && time.awake_ms >= fetch.asked_ms + OVERFLOW_GAIN_MS {
+                    self.until_ms = time.boot_ms + MEASURE_MS;
+                }
             }
         }
     }

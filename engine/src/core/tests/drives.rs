@@ -67,6 +67,37 @@ fn the_volumes_of_a_busy_drive_share_one_budget_for_hedges() {
 }
 
 #[test]
+fn reads_overflow_from_a_queue_that_answers_less_than_once_a_second() {
+    let mut rig = TestEngine::serving(3);
+    rig.core.set_read_zones(MemberSet::EMPTY, false);
+    for tag in 0..4 {
+        while rig.core.in_flight() < 8 {
+            rig.request(1, tag, Op::Read { offset: 0, len: 4096 });
+        }
+        for _ in 0..15 {
+            report(&mut rig, [drive(1500, 12_000); 3]);
+            rig.run_for(100);
+        }
+        rig.read_done(1, 7);
+    }
+    assert!(rig.core.counters().overflowed_reads > 0);
+}
+
+#[test]
+fn hedges_to_busy_drives_leave_the_budget_for_a_hung_drive_beside_idle_ones() {
+    let mut rig = TestEngine::serving(3);
+    (0..40).for_each(|tag| rig.request(1 + tag % 16, tag, Op::Read { offset: 0, len: 4096 }));
+    let hedges = [100, 0].map(|others_ms| {
+        for _ in 0..3 {
+            report(&mut rig, [drive(400_000, 400), drive(300, others_ms), drive(300, others_ms)]);
+            rig.run_for(100);
+        }
+        rig.core.counters().hedged_reads
+    });
+    assert!(hedges[0] <= 17 && hedges[1] >= 40, "{hedges:?}");
+}
+
+#[test]
 fn reads_leave_the_node_for_a_busy_drive_and_not_for_a_busy_cpu() {
     for (local, overflows) in [(drive(20, 0), false), (drive(20, 5), true), (drive(1000, 0), true)]
     {

@@ -22,7 +22,7 @@ const LARGE_BLOCKS: u64 = 3;
 /// Writes hardly merge if a pass stores at least this percentage of their payload.
 const UNMERGED_PERCENT: u64 = 75;
 /// A pass relies on the log if it reads at least this percentage of the payload back.
-const READ_BACK_PERCENT: u64 = 50;
+const READ_BACK_PERCENT: u64 = 25;
 /// The limit on the charge, as a multiple of the cache. A pass evicts as it goes, so only half of the
 /// charge is cached at a time.
 const LIMIT_PER_CACHE_BYTE: u64 = 2;
