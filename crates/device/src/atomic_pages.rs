@@ -3,7 +3,7 @@
 //! A direct write of an aligned page stays one request if the file system stores the page in one
 //! aligned run of blocks, and if the device's queue cuts requests only between pages.
 
-use crate::{DeviceKind, Error, ListedDevice, superblock, sysfs};
+use crate::{DeviceKind, Error, ListedDevice, Mount, loop_limit, superblock, sysfs};
 use holdfast_types::ATOMIC_UNIT_BYTES;
 use std::{
     fs::{self, File},
@@ -14,20 +14,11 @@ use std::{
 const UNIT_KIB: u64 = ATOMIC_UNIT_BYTES as u64 >> 10;
 /// The smallest memory page, each of which can take one of a request's segments.
 const MEMORY_PAGE_KIB: u64 = 4;
-/// The largest request of a loop device. FUSE would cut a request at 1 MiB or 256 memory pages, and
-/// the block layer at the device's 128 segments. Either cut can fall inside a page.
-const LOOP_REQUEST_KIB: u64 = 512;
 
 /// The arguments for `mkfs.ext4` that make it allocate whole atomic units.
 pub(crate) fn make_options() -> Vec<String> {
     let cluster_bytes = ATOMIC_UNIT_BYTES.to_string();
     ["-O", "bigalloc", "-b", "4096", "-C", &cluster_bytes].map(str::to_owned).into()
-}
-
-/// Limits the requests of a loop device to what FUSE passes on in one piece. The kernel may wait for
-/// the requests in flight, so the thread that serves them must not call this.
-pub(crate) fn limit_loop_requests(device: &Path) {
-    sysfs::tune(device, "max_sectors_kb", &LOOP_REQUEST_KIB.to_string());
 }
 
 /// The settings of a device that decide where its requests are cut.
@@ -56,7 +47,7 @@ impl Queue {
         if is_direct_loop == Some(false) {
             return Some("its loop device does not use direct I/O; choose another kind".to_owned());
         }
-        let loop_kib = is_direct_loop.map_or(u64::MAX, |_| LOOP_REQUEST_KIB);
+        let loop_kib = is_direct_loop.map_or(u64::MAX, |_| loop_limit::REQUEST_KIB);
         let most_kib = loop_kib.min(segments * MEMORY_PAGE_KIB);
         (request_kib > most_kib || !request_kib.is_multiple_of(UNIT_KIB)).then(|| {
             format!(
@@ -67,42 +58,65 @@ impl Queue {
     }
 }
 
-/// Whether ext4 is mounted from `device` with `data=journal`, which sends direct writes through the
-/// page cache. The kernel's list includes the options that come from the superblock.
-fn journals_data(device: &Path) -> io::Result<bool> {
+/// Returns the options of the ext4 that is mounted from `device`, including those that come from its
+/// superblock.
+fn options_in_effect(device: &Path) -> io::Result<Option<String>> {
     let name = device.canonicalize()?;
     let dir = Path::new("/proc/fs/ext4").join(name.file_name().unwrap_or_default());
     match fs::read_to_string(dir.join("options")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        options => Ok(options?.lines().any(|option| option == "data=journal")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        options => Ok(Some(options?.replace('\n', ","))),
     }
 }
 
-/// Checks that neither the device nor the file system on it would split an aligned page. The mount
-/// options are checked only while the file system is mounted.
-pub(crate) fn check(device: &ListedDevice) -> Result<(), Error> {
-    let cannot = || Error::system(format!("inspect {}", device.name.display()));
-    let queue = Queue::of(&device.record.device, device.record.kind).map_err(cannot())?;
-    let cluster_bytes = File::open(device.top()).and_then(|it| superblock::ext4_cluster_bytes(&it));
-    let flaw = match cluster_bytes.map_err(cannot())? {
-        _ if journals_data(device.top()).map_err(cannot())? => Some(
-            "its file system has the option data=journal, which turns direct I/O off; mount it with \
-             data=ordered"
-                .to_owned(),
-        ),
-        Some(bytes) if bytes >= ATOMIC_UNIT_BYTES as u64 => queue.flaw(),
-        _ => Some(format!(
-            "its file system is not ext4 with clusters of {UNIT_KIB} KiB; copy the files to a new \
-             volume that is formatted for atomic pages"
-        )),
-    };
+/// Whether these lists of mount options end up with `data=journal`, which sends direct writes through
+/// the page cache. A later option overrides an earlier one.
+fn journals_data(lists: &[&str]) -> bool {
+    let mut options = lists.iter().flat_map(|list| list.split(','));
+    options.rfind(|option| option.starts_with("data=")) == Some("data=journal")
+}
+
+/// Checks that neither the device nor its file system would split an aligned page under `mount`. A
+/// device that `is_empty` is going to be formatted with [`make_options`]. This changes nothing.
+pub(crate) fn check(device: &ListedDevice, mount: &Mount, is_empty: bool) -> Result<(), Error> {
     let volume = device.record.order.source.volume.clone();
+    let flaw = flaw(device, mount, is_empty)
+        .map_err(Error::system(format!("inspect {}", device.name.display())))?;
     flaw.map_or(Ok(()), |why| Err(Error::TearsPages { volume, why }))
+}
+
+fn flaw(device: &ListedDevice, mount: &Mount, is_empty: bool) -> io::Result<Option<String>> {
+    let mut defaults = String::new();
+    if !is_empty {
+        let top = File::open(device.top())?;
+        if superblock::ext4_cluster_bytes(&top)?.is_none_or(|it| it < ATOMIC_UNIT_BYTES as u64) {
+            return Ok(Some(format!(
+                "its file system is not ext4 with clusters of {UNIT_KIB} KiB; copy the files to a \
+                 new volume that is formatted for atomic pages"
+            )));
+        }
+        defaults = superblock::ext4_mount_options(&top)?;
+    }
+    // A further mount of a file system cannot change its journal mode.
+    let in_effect = options_in_effect(device.top())?.unwrap_or_default();
+    if journals_data(&[&defaults, mount.options.as_deref().unwrap_or_default(), &in_effect]) {
+        let why = "its file system has the option data=journal, which turns direct I/O off; mount \
+                   it with data=ordered";
+        return Ok(Some(why.to_owned()));
+    }
+    Ok(Queue::of(&device.record.device, device.record.kind)?.flaw())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_last_journal_mode_counts() {
+        assert!(journals_data(&["", "noatime,data=journal", ""]));
+        assert!(journals_data(&["data=journal", "noatime,data_err=abort"]));
+        assert!(!journals_data(&["data=journal", "data=ordered"]) && !journals_data(&[""]));
+    }
 
     #[test]
     fn a_queue_must_cut_requests_by_their_size_and_between_units() {

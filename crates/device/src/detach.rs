@@ -5,7 +5,7 @@ use crate::{
     attach::needs_root,
     attach::restart,
     filesystem::unmount,
-    luks,
+    loop_limit, luks,
     netlink::{Nbd, index_of},
     nvme,
     registry::{self, Lock},
@@ -57,6 +57,17 @@ pub fn detach(volume: &str, force: bool) -> Result<Option<ListedDevice>, Error> 
     }
     clear(&device, force)?;
     Ok(Some(device))
+}
+
+/// Removes a device that was created for a mount which has been refused. Returns `None`, and keeps the
+/// device, if something else has mounted it meanwhile.
+///
+/// # Errors
+/// The same as for [`detach`].
+pub fn withdraw(volume: &str) -> Result<Option<ListedDevice>, Error> {
+    let is_unused = registry::find(volume).is_some_and(|device| device.mounted.is_empty());
+    // No data is unwritten, and a probe by udev must not prevent the removal.
+    if is_unused { detach(volume, true) } else { Ok(None) }
 }
 
 /// Removes a device in an order that loses no data, unless `force` is set. The removal is also
@@ -129,11 +140,26 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
         }
         sleep(HELPER_POLL_INTERVAL);
     }
+    if record.kind == DeviceKind::Fuse {
+        reset_loop_limit(device);
+    }
     if !device.helper_lives && !ends_first {
         end_without_helper(device);
     }
     registry::forget(volume);
     Ok(())
+}
+
+/// Does what a helper that was killed has left undone.
+fn reset_loop_limit(device: &ListedDevice) {
+    let path = &device.record.device;
+    // A loop device keeps its file while it is open, so its number cannot be reused meanwhile.
+    let _open = fs::File::open(path);
+    if device.is_abandoned_loop_device() {
+        loop_limit::reset(path);
+    } else {
+        loop_limit::reset_if_unused(path);
+    }
 }
 
 /// Returns whether a process in this PID namespace has `device` open.

@@ -78,49 +78,35 @@ pub struct Mount {
 pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, Error> {
     let path = device.top();
     let cannot = || Error::system(format!("mount on {}", mount.dir.display()));
+    let check_pages = |is_empty| match mount.atomic_pages {
+        true => atomic_pages::check(device, mount, is_empty),
+        false => Ok(()),
+    };
+    if let Ok(dir) = mount.dir.canonicalize() {
+        if mountinfo::of_device(path).iter().any(|there| there.dir == dir) {
+            return check_pages(false).map(|()| None);
+        }
+        if let Some(there) = mountinfo::on(&dir) {
+            return Err(Error::Taken { dir, other: there.what });
+        }
+    }
+    let found = file_system(device, mount.read_only).await?;
+    check_pages(found.is_none())?;
+    // The refusals come before this first change.
     std::fs::create_dir_all(&mount.dir).map_err(cannot())?;
     let dir = mount.dir.canonicalize().map_err(cannot())?;
-    let check_pages = || if mount.atomic_pages { atomic_pages::check(device) } else { Ok(()) };
-    if mountinfo::of_device(path).iter().any(|there| there.dir == dir) {
-        return check_pages().map(|()| None);
-    }
-    if let Some(there) = mountinfo::on(&dir) {
-        return Err(Error::Taken { dir, other: there.what });
-    }
-    let not_empty = |found: String| Error::NotEmpty {
-        volume: device.record.order.source.volume.clone(),
-        found,
-        device: device.name.clone(),
-    };
-    let (mut kind, mut is_first_mount) = ("", false);
-    let made = match contents::of(device).await? {
-        Contents::Nothing if mount.read_only => return Err(not_empty("nothing".to_owned())),
-        Contents::Nothing => {
-            let mut options = mount.make_options.clone();
-            if mount.atomic_pages {
-                options.extend(atomic_pages::make_options());
-            }
-            mkfs::make(mount.fs, &options, path)?;
-            Some(mount.fs)
+    let (kind, made) = (found.unwrap_or_default(), found.is_none().then_some(mount.fs));
+    let is_first_mount = found.is_some() && mountinfo::of_device(path).is_empty();
+    if made.is_some() {
+        let mut options = mount.make_options.clone();
+        if mount.atomic_pages {
+            options.extend(atomic_pages::make_options());
         }
-        Contents::Unknown => return Err(not_empty("data that is not a file system".to_owned())),
-        Contents::Known(found) => match &found[..] {
-            [DetectedSignature { usage: SignatureUsage::FileSystem, name, .. }] => {
-                // A file system that is already mounted elsewhere needs no check.
-                kind = name;
-                is_first_mount = mountinfo::of_device(path).is_empty();
-                if is_first_mount && !mount.read_only {
-                    check(name, path)?;
-                }
-                None
-            }
-            found => {
-                let found: Vec<String> = found.iter().map(ToString::to_string).collect();
-                return Err(not_empty(found.join(" and ")));
-            }
-        },
-    };
-    check_pages()?;
+        mkfs::make(mount.fs, &options, path)?;
+    } else if is_first_mount && !mount.read_only {
+        // A file system that is already mounted elsewhere needs no check.
+        check(kind, path)?;
+    }
     if is_first_mount && kind == "btrfs" {
         separate_btrfs(path, mount.read_only).map_err(Error::system(format!(
             "mount {} beside another btrfs file system with the same UUID",
@@ -142,7 +128,8 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
         command.arg("-o").arg(options.join(","));
     }
     run(command.arg(path).arg(&dir), &[0])?;
-    if let Err(refusal) = check_pages() {
+    // The kernel has the last word, because `mke2fs.conf` can set mount options too.
+    if let Err(refusal) = check_pages(false) {
         unmount(&dir, true).map_err(cannot())?;
         return Err(refusal);
     }
@@ -151,6 +138,26 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
         tracing::warn!(volume, %error, "the file system is mounted, but cannot grow to the volume's size");
     }
     Ok(made)
+}
+
+/// Returns the type of the device's file system, or `None` if the device may be formatted.
+async fn file_system(
+    device: &ListedDevice,
+    read_only: bool,
+) -> Result<Option<&'static str>, Error> {
+    let found = match contents::of(device).await? {
+        Contents::Nothing if read_only => "nothing".to_owned(),
+        Contents::Nothing => return Ok(None),
+        Contents::Unknown => "data that is not a file system".to_owned(),
+        Contents::Known(found) => match found[..] {
+            [DetectedSignature { usage: SignatureUsage::FileSystem, name, .. }] => {
+                return Ok(Some(name));
+            }
+            _ => found.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and "),
+        },
+    };
+    let volume = device.record.order.source.volume.clone();
+    Err(Error::NotEmpty { volume, found, device: device.name.clone() })
 }
 
 fn is_smaller_than_device(kind: &str, path: &Path) -> bool {

@@ -29,6 +29,7 @@ mod filesystem;
 mod freeze;
 mod fuse;
 pub mod helper;
+mod loop_limit;
 mod luks;
 mod mkfs;
 mod netlink;
@@ -48,7 +49,7 @@ mod udev;
 
 pub use attach::{attach, needs_root, recover_orphans};
 pub use bind::{bind, bound, unbind};
-pub use detach::detach;
+pub use detach::{detach, withdraw};
 pub use error::Error;
 pub use filesystem::{Fs, Mount, grow, growth_failure, mount};
 pub use freeze::Frozen;

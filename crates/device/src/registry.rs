@@ -184,7 +184,7 @@ impl ListedDevice {
 
     /// Whether the helper has certainly exited, and the kernel has not given the device's number to
     /// something else since.
-    fn is_abandoned_loop_device(&self) -> bool {
+    pub(crate) fn is_abandoned_loop_device(&self) -> bool {
         let DeviceRecord { order, device, .. } = &self.record;
         let backing = sysfs::read(device, "loop/backing_file").unwrap_or_default();
         let backing = backing.trim_end_matches(" (deleted)");

@@ -67,6 +67,18 @@ pub(crate) fn ext4_cluster_bytes(device: &File) -> io::Result<Option<u64>> {
     Ok(1024_u64.checked_shl(log_cluster_size).filter(|_| has_clusters))
 }
 
+/// Returns the journal mode and the further mount options that `tune2fs` has stored in an ext4 file
+/// system, in the order in which the kernel applies them.
+pub(crate) fn ext4_mount_options(device: &File) -> io::Result<String> {
+    const JOURNAL_MODE: u32 = 0x60;
+    const JOURNAL_DATA: u32 = 0x20;
+    let block = read(device, 1024)?;
+    let (defaults, text) = (u32::from_le_bytes(field(&block, 0x100)), field::<64>(&block, 0x200));
+    let mode = if defaults & JOURNAL_MODE == JOURNAL_DATA { "data=journal," } else { "" };
+    let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+    Ok(format!("{mode}{}", String::from_utf8_lossy(text)))
+}
+
 /// Whether the kernel would refuse this btrfs file system because another one with the same UUID is
 /// mounted. Linux 6.7 and later assign a temporary UUID instead.
 pub(crate) fn is_duplicate_btrfs(device: &File) -> io::Result<bool> {

@@ -10,10 +10,15 @@ pub(crate) fn read(device: &Path, attribute: &str) -> io::Result<String> {
     Ok(fs::read_to_string(dir(device).join(attribute))?.trim_end().to_owned())
 }
 
-/// Sets an attribute of the device's request queue, and only warns of a failure. The kernel may
-/// wait for the requests in flight, so the thread that serves them must not call this.
+/// Sets an attribute of the device's request queue. The kernel may wait for the requests in flight,
+/// so the thread that serves them must not call this.
+pub(crate) fn set(device: &Path, attribute: &str, value: &str) -> io::Result<()> {
+    fs::write(dir(device).join("queue").join(attribute), value)
+}
+
+/// Like [`set`], but only warns of a failure.
 pub(crate) fn tune(device: &Path, attribute: &str, value: &str) {
-    if let Err(error) = fs::write(dir(device).join("queue").join(attribute), value) {
+    if let Err(error) = set(device, attribute, value) {
         tracing::warn!(%error, "cannot set {attribute} of {} to {value}", device.display());
     }
 }

@@ -11,12 +11,16 @@ use std::{
     os::fd::{AsFd, AsRawFd, OwnedFd},
     path::{Path, PathBuf},
     ptr::{from_mut, null_mut},
+    thread::sleep,
+    time::Duration,
 };
 
 /// The control device, which finds free loop devices.
 const CONTROL: &str = "/dev/loop-control";
 /// The number of attempts, since another process may claim a free device first.
 const TRIES: u32 = 64;
+/// The pause after such a claim. A process that only changes the device's settings leaves it free.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 const LOOP_CLR_FD: libc::Ioctl = 0x4c01;
 const LOOP_SET_CAPACITY: libc::Ioctl = 0x4c07;
@@ -96,7 +100,9 @@ pub fn lay(file: impl AsFd, name: &str, block_bytes: u32, read_only: bool) -> io
         match unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE, from_mut(&mut config)) } {
             0 => return Ok(path),
             _ => match io::Error::last_os_error() {
-                error if error.raw_os_error() == Some(Errno::BUSY.raw_os_error()) => {}
+                error if error.raw_os_error() == Some(Errno::BUSY.raw_os_error()) => {
+                    sleep(RETRY_PAUSE)
+                }
                 error => return Err(error),
             },
         }

@@ -16,6 +16,7 @@ use holdfast_api::{
 };
 use holdfast_device::{
     DeviceSpec, Error, Fs, LinkState, ListedDevice, Mount, attach, detach, find, list, now,
+    withdraw,
 };
 use holdfast_types::advice;
 use std::{path::absolute, process::ExitCode, slice};
@@ -150,6 +151,8 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
     let certificates = args.certificates.as_ref().map(absolute).transpose();
     order.source.certificates =
         certificates.map_err(|error| AttachFailure::Fatal(error.to_string().into()))?;
+    let had_device =
+        find(name).is_some_and(|it| it.record.order.source.attachment == order.source.attachment);
     let device = attach(&order)?;
     if !read_only && !status.volumes.iter().any(|before| before.attachment == volume.attachment) {
         back_off_if_contended(&client, name).await?;
@@ -159,9 +162,30 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
         let options = args.mount_options.clone();
         let (fs, atomic_pages) = (args.fs, args.atomic_pages);
         let mount = Mount { dir, fs, make_options: Vec::new(), atomic_pages, options, read_only };
-        holdfast_device::mount(&device, &mount).await?;
+        let mounted = holdfast_device::mount(&device, &mount).await;
+        // Other errors keep the device, because their remedy is to inspect or repair it.
+        if let Err(refusal @ Error::TearsPages { .. }) = &mounted
+            && !had_device
+        {
+            let was_attached =
+                status.volumes.iter().any(|it| it.name == name && it.attached.is_some());
+            undo_attach(name, was_attached, &args.api.token)
+                .await
+                .map_err(|left| AttachFailure::Fatal(format!("{refusal}; {left}").into()))?;
+        }
+        mounted?;
     }
     Ok(find(name).unwrap_or(device))
+}
+
+/// Removes the device of a refused mount, and ends the attachment unless the volume had one before.
+async fn undo_attach(name: &str, was_attached: bool, token: &TokenArg) -> Result<(), Failure> {
+    match withdraw(name)? {
+        Some(gone) if !was_attached || gone.record.order.reader.is_some() => {
+            release_attachment(&gone, token).await
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns a volume that an operator has attached to a restricted node.

@@ -13,7 +13,8 @@ use crate::{
     status::{missing, of_api, of_device, require},
 };
 use holdfast_device::{
-    DeviceSpec, Error, ListedDevice, Mount, attach, bound, detach, grow, mount, supervisor, unlock,
+    DeviceSpec, Error, ListedDevice, Mount, attach, bound, detach, find, grow, mount, supervisor,
+    unlock, withdraw,
 };
 use std::path::{Path, PathBuf};
 use tonic::Status;
@@ -177,6 +178,9 @@ impl NodeService {
 /// Attaches, unlocks and mounts the device, and skips each step that is already done.
 async fn bring_up(order: &DeviceSpec, asked: StageRequest, read_only: bool) -> Result<(), Error> {
     let StageRequest { dir, usage, make_options, atomic_pages, passphrase, .. } = asked;
+    let volume = &order.source.volume;
+    let had_device =
+        find(volume).is_some_and(|it| it.record.order.source.attachment == order.source.attachment);
     let mut device = attach(order)?;
     if let Some(passphrase) = passphrase {
         device = unlock(device, passphrase.as_bytes(), read_only).await?;
@@ -184,7 +188,15 @@ async fn bring_up(order: &DeviceSpec, asked: StageRequest, read_only: bool) -> R
     if let Some(files) = usage.files {
         let options = (!files.options.is_empty()).then(|| files.options.join(","));
         let wanted = Mount { dir, fs: files.fs, make_options, atomic_pages, options, read_only };
-        mount(&device, &wanted).await?;
+        let mounted = mount(&device, &wanted).await;
+        // The kubelet does not unstage a volume whose staging was refused.
+        if matches!(mounted, Err(Error::TearsPages { .. }))
+            && !had_device
+            && let Err(error) = withdraw(volume)
+        {
+            tracing::warn!(volume, %error, "cannot remove the device of a refused mount");
+        }
+        mounted?;
     }
     Ok(())
 }

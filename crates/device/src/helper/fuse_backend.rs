@@ -9,14 +9,14 @@ use super::{
     uplink::{Uplink, geometry},
 };
 use crate::{
-    atomic_pages::limit_loop_requests,
     fuse::{self, DetachedMount, Server},
+    loop_limit,
 };
 use holdfast_block::BlockDevice as _;
 use holdfast_frontend::nbd::Mode;
 use holdfast_io::loop_device;
 use std::{
-    cell::RefCell,
+    cell::{OnceCell, RefCell},
     io,
     path::{Path, PathBuf},
     rc::Rc,
@@ -49,6 +49,7 @@ pub(super) async fn serve_device(helper: &Helper, offer: Option<Offer>) -> Resul
             (FuseDevice { uplink, server, tree: RefCell::new(Some(Arc::new(tree))) }, None)
         }
     };
+    let served_device = OnceCell::new();
     let relay = async {
         tokio::select! {
             biased;
@@ -61,18 +62,22 @@ pub(super) async fn serve_device(helper: &Helper, offer: Option<Offer>) -> Resul
             Some(device) => {
                 // An earlier release has not set the limit.
                 let inherited = device.clone();
-                thread::spawn(move || limit_loop_requests(&inherited));
+                thread::spawn(move || loop_limit::set(&inherited));
                 device
             }
             None => fuse.create_loop_device(helper, name).await?,
         };
-        fuse.handle_signals(helper, device).await
+        fuse.handle_signals(helper, served_device.get_or_init(|| device).clone()).await
     };
-    tokio::select! {
+    let ended = tokio::select! {
         biased;
         served = repolling(relay) => served.map_err(|error| HelperError::Kernel("FUSE", error)),
         failed = keep => failed,
+    };
+    if let Some(device) = served_device.get() {
+        loop_limit::reset_if_unused(device);
     }
+    ended
 }
 
 impl FuseDevice {
@@ -115,10 +120,19 @@ impl FuseDevice {
         let created = run_blocking(move || {
             let file = tree.ok_or(io::ErrorKind::NotFound)?.open()?;
             loop_device::lay(&file, &name, block_bytes, read_only)
-                .inspect(|device| limit_loop_requests(device))
+                .inspect(|device| loop_limit::set(device))
         });
         let device = created.await.map_err(cannot("create a loop device"))?;
-        helper.publish_device(device.clone())?;
+        if let Err(error) = helper.publish_device(device.clone()) {
+            // A device without a record would leak, so it is removed. The original error is the one
+            // to report.
+            let remove = move || {
+                loop_limit::reset(&device);
+                loop_device::lift(&device)
+            };
+            let _ = run_blocking(remove).await;
+            return Err(error);
+        }
         Ok(device)
     }
 
