@@ -3,6 +3,7 @@
 #![expect(clippy::single_range_in_vec_init, reason = "a timeline is a list of ranges")]
 
 mod ageing;
+mod atomic_pages;
 mod bounds;
 mod bucket;
 mod checks;
