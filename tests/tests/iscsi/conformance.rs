@@ -15,7 +15,9 @@ const LARGE_BLOCKS: &str = "GetLBAStatus.UnmapSingle";
 /// This test sends a block of 0xff with the UNMAP bit and expects zeroes, although SBC-4 (4.7.3.4.4)
 /// requires that block to be written. Its WRITE SAME (16) counterpart correctly sends zeroes.
 const EXPECTS_LOST_WRITE: &str = "WriteSame10.UnmapUntilEnd";
-/// This test writes up to 256 blocks at once, whatever the MAXIMUM ATOMIC TRANSFER LENGTH is.
+/// This test writes every multiple of the granularity up to 256 blocks, and expects success. It
+/// obeys the MAXIMUM TRANSFER LENGTH, but never reads the MAXIMUM ATOMIC TRANSFER LENGTH, above which
+/// SBC-4 requires a refusal. Only a target that promises atomic writes of 256 blocks can pass.
 const IGNORES_ATOMIC_LIMIT: &str = "WriteAtomic16.Simple";
 /// The suites for unsupported features, which may be skipped.
 const UNSUPPORTED: [&str; 4] = ["ExtendedCopy", "ReceiveCopyResults", "Sanitize", "NoMedia"];
