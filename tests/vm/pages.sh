@@ -91,7 +91,7 @@ for kind in "${kinds[@]}"; do
     stays_whole "$kind"
     # Before Linux 6.15, a disk with native multipath does not inherit the atomic sizes of its paths.
     if [ "$kind" = nvme ] && kernel_is 6.15; then offers 4 64; else offers 0 0; fi
-    blkdiscard --force --quiet "$device" 2>/dev/null
+    blkdiscard --force "$device"
     attach "$kind" --mount /srv/db --atomic-pages
     detach
     [ "$kind" != fuse ] || [ "$(queue max_sectors_kb)" = "$default_kib" ] || fail "the loop device has kept its limit"

@@ -141,7 +141,8 @@ fn the_next_user_of_a_loop_device_does_not_inherit_its_limit() {
             processes::kill(helper).unwrap();
             processes::wait_gone(&[helper], Duration::from_secs(5)).unwrap();
         };
-        let endings: [(&str, &dyn Fn(Device<'_>)); 4] = [
+        type Ending<'a> = &'a dyn Fn(Device<'_>);
+        let endings: [(&str, Ending<'_>); 4] = [
             ("a detach", &|device| device.detach().unwrap()),
             ("a forced detach", &|device| drop(device)),
             ("a signal to the helper", &|device| {

@@ -136,7 +136,8 @@ async fn protect(
     random: &mut ChaCha8Rng,
     mut shipped: impl AsyncFnMut(&[State]),
 ) -> Vec<State> {
-    let base: State = (0..BLOCKS).map(|block| u8::from(block / SLOT_BLOCKS % 3 > 0)).collect();
+    let base: State =
+        (0..BLOCKS).map(|block| u8::from(!(block / SLOT_BLOCKS).is_multiple_of(3))).collect();
     let slots = (0..).zip(base.chunks(SLOT_BLOCKS as usize)).filter(|(_, slot)| slot[0] > 0);
     let slots: Slots = slots.map(|(slot, blocks)| (slot, bytes_of(blocks).into())).collect();
     let mut entry = super::rig::entry(Purpose::Base, 1);
