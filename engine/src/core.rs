@@ -25,7 +25,7 @@
 //! what each member reports about its drive.
 //!
 //! `fencing` and `recovery` take the engine from a newly granted epoch to serving. `catchup`
-//! resynchronizes members that fell behind, and `convergence` slows writes down for those that do
+//! resynchronizes members that fell behind, and `trailing` slows writes down for those that do
 //! not gain. `sets` removes members from the replica set and adds them back, `membership` tracks
 //! new and dropped replicas, and `size` grows the volume. `snapshots` sequences snapshot records,
 //! `tap` copies committed records for continuous protection, and `encrypted` holds the logic
@@ -40,10 +40,8 @@ mod admission;
 mod catchup;
 mod compare;
 mod conflict;
-mod convergence;
 mod credits;
 mod dispatch;
-mod drift;
 mod drive;
 mod edge;
 mod encrypted;
@@ -87,6 +85,7 @@ mod status;
 mod stopping;
 mod tap;
 mod time;
+mod trailing;
 mod volume;
 mod waiting;
 mod window;

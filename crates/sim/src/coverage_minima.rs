@@ -26,6 +26,7 @@ pub const fn of(scenario: Scenario) -> &'static [(&'static str, u64)] {
         Scenario::Stripes => STRIPES,
         Scenario::Calm => CALM,
         Scenario::Capped => CAPPED,
+        Scenario::Paced => PACED,
         Scenario::Divided => DIVIDED,
     }
 }
@@ -239,6 +240,9 @@ const CALM: &[(&str, u64)] =
     &[("simulated_ms", 100_000_000), ("scrubs", 1_500), ("operations", 100_000)];
 
 const CAPPED: &[(&str, u64)] = &[("operations", 10_000_000), ("reads_overflowed", 1_000_000)];
+
+const PACED: &[(&str, u64)] =
+    &[("writes_acked", 1_000_000), ("kills", 2_000), ("set_grown", 1_000)];
 
 const NVME: &[(&str, u64)] = &[
     ("writes_acked", 100_000),

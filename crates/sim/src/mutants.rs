@@ -24,7 +24,7 @@ const fn seeds_max(scenario: Scenario) -> u64 {
         Scenario::Cluster | Scenario::FullDisks | Scenario::Divided => 400,
         Scenario::Replica | Scenario::Forgery | Scenario::Nvme => 200,
         Scenario::Scrubs | Scenario::Stripes | Scenario::Calm | Scenario::Capped => 40,
-        Scenario::EveryCut => 20,
+        Scenario::EveryCut | Scenario::Paced => 20,
     }
 }
 

@@ -43,6 +43,8 @@ pub enum Scenario {
     Divided,
     /// A cluster whose many volumes overload its capped disks.
     Capped,
+    /// A cluster whose writers fill the logs of its capped disks, while one node crashes repeatedly.
+    Paced,
 }
 
 /// Turns of an [`Scenario::EveryCut`] workload.
@@ -52,7 +54,7 @@ pub const EVERY_CUT_TEARS: u64 = 2;
 
 impl Scenario {
     /// Every scenario.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Replica,
         Self::EveryCut,
         Self::Epochs,
@@ -65,6 +67,7 @@ impl Scenario {
         Self::Calm,
         Self::Divided,
         Self::Capped,
+        Self::Paced,
     ];
 
     /// Runs one seed.
@@ -88,6 +91,7 @@ impl Scenario {
             Self::Stripes => scenario::stripes::plan(trim),
             Self::Calm => scenario::cluster::calm::plan(trim),
             Self::Capped => scenario::cluster::capped::plan(trim),
+            Self::Paced => scenario::cluster::paced::plan(trim),
             Self::EveryCut => Plan {
                 steps: trim.steps_of(EVERY_CUT_TURNS * EVERY_CUT_TEARS, "a cut"),
                 until: EVERY_CUT_TURNS,
@@ -115,6 +119,7 @@ impl Scenario {
             Self::Stripes => scenario::stripes::run_seed(seed, trim, &trace),
             Self::Calm => scenario::cluster::calm::run_seed(seed, trim, trace),
             Self::Capped => scenario::cluster::capped::run_seed(seed, trim, trace),
+            Self::Paced => scenario::cluster::paced::run_seed(seed, trim, trace),
             Self::EveryCut => {
                 let size = (EVERY_CUT_TURNS, EVERY_CUT_TEARS);
                 scenario::replica::enumerate(seed, size, trim, trace)
@@ -138,6 +143,7 @@ impl fmt::Display for Scenario {
             Self::Calm => "calm",
             Self::Divided => "divided",
             Self::Capped => "capped",
+            Self::Paced => "paced",
         })
     }
 }

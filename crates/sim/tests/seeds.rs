@@ -67,6 +67,7 @@ scenarios! {
     snapshots_and_the_shipped_log_of_a_striped_volume_are_cuts: Stripes, 200;
     a_cluster_without_faults_repairs_nothing: Calm, 60;
     more_load_on_capped_disks_lowers_no_rate_and_blames_no_disk: Capped, 20;
+    paced_writers_share_capped_disks_and_outlast_crashes: Paced, 20;
 }
 
 /// In this seed, log damage undoes a replica's deletion, and a new replica of the volume is then

@@ -56,6 +56,16 @@ pub struct DriveReport {
     pub peak: Throughput,
 }
 
+impl DriveReport {
+    /// Returns the recent part of the time in which the drive has worked.
+    #[must_use]
+    pub fn busy_percent(&self) -> u64 {
+        let Throughput { requests_per_s, bytes_per_s } = self.recent;
+        let units_per_s = requests_per_s.saturating_add(bytes_per_s / BYTES_PER_REQUEST as u64);
+        units_per_s.saturating_mul(self.service_us.into()) / 10_000
+    }
+}
+
 /// A rate of disk operations. A drive may be limited by either of the two figures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Throughput {

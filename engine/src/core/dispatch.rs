@@ -200,22 +200,15 @@ impl EngineCore {
         if self.log.exceeds_share() {
             self.trim();
         }
-        self.members.note_pacing(&self.time);
+        self.members.note_saturation(&self.time);
         self.members.update_slow_flags((now, self.time.boot_ms), gap, self.set.shrink_after());
         if !self.log.all_is_committed() && !self.set.is_changing() {
             self.members.clear_leading_members(self.log.commit(), &self.set, &self.time);
             self.members.flag_blocking_member(self.log.commit(), &self.set, &self.time);
         }
-        let (voters, throttle) = (self.set.quorums().voters(), &mut self.requests.throttle);
-        let limit = self.members.converge(
-            &self.log,
-            voters,
-            throttle.written(),
-            now,
-            self.set.shrink_after(),
-        );
-        let drift = self.members.bound_drift(self.log.commit(), &self.set, throttle.written(), now);
-        throttle.limit_writes(limit.into_iter().chain(drift).min());
+        let writers = self.requests.throttle.writers(self.requests.in_flight());
+        let limit = self.members.keep_close(&self.log, &self.set, writers, now);
+        self.requests.throttle.limit_writes(limit);
     }
 
     fn sequence(&mut self) {

@@ -8,13 +8,15 @@ use holdfast_wire::DriveReport;
 const FRESH_MS: u64 = 250;
 /// A drive that needs longer for a unit of work counts as sick.
 pub(super) const SERVICE_US_MAX: u64 = 5000;
-/// A member is *paced* if its records have waited for an apply pass for this part of the time.
+/// A drive is *saturated* if its records have waited for an apply pass for this part of the time.
 const PACED_PERCENT_MIN: u32 = 30;
-/// A paced drive is slower than another if it delivers less than this percentage of the other's
+/// A drive that serves several volumes is also saturated if it works for this part of the time.
+const BUSY_PERCENT_MIN: u64 = 80;
+/// Such a drive is slower than another if it delivers less than this percentage of the other's
 /// peak. An equal drive delivers half of it in the worst case.
 const SLOWER_PERCENT: u64 = 40;
-/// Pacing explains a member's lag for this long after a report, which outlasts a new fence.
-const PACED_MS: u64 = 2000;
+/// Saturation explains a member's lag for this long after a report, which outlasts a new fence.
+const SATURATED_MS: u64 = 2000;
 
 /// The reads that wait at a member.
 #[derive(Clone, Copy, Debug)]
@@ -34,8 +36,8 @@ pub(super) struct DriveView {
     report: Option<(DriveReport, u64)>,
     /// The longest read delay whose reads may still wait, and the time of its report.
     longest: (u64, u64),
-    /// The boot clock time until which pacing explains the member's lag.
-    paced_until_ms: u64,
+    /// The boot clock time until which saturation explains the member's lag.
+    saturated_until_ms: u64,
 }
 
 impl DriveView {
@@ -53,10 +55,10 @@ impl DriveView {
         })
     }
 
-    /// Returns whether the member lags because it paces its writers, on a drive that is as fast as
+    /// Returns whether the member lags because of the load on its drive, which is as fast as
     /// the others. Repairing or replacing that drive would not help.
-    pub(super) fn is_paced(&self, time: &Time) -> bool {
-        time.boot_ms < self.paced_until_ms
+    pub(super) fn is_saturated(&self, time: &Time) -> bool {
+        time.boot_ms < self.saturated_until_ms
     }
 }
 
@@ -66,7 +68,8 @@ impl Members {
             let peak = other.drive.report.map(|(report, _)| report.peak);
             other.id != id && peak.is_some_and(|peak| report.recent.is_below(SLOWER_PERCENT, peak))
         };
-        let is_paced = report.paced_percent >= PACED_PERCENT_MIN
+        let is_shared = report.volumes > 1 && report.busy_percent() >= BUSY_PERCENT_MIN;
+        let is_saturated = (report.paced_percent >= PACED_PERCENT_MIN || is_shared)
             && u64::from(report.service_us) <= SERVICE_US_MAX
             && !self.iter().any(is_outrun_by);
         let Some(view) = self.get_mut(id).map(|member| &mut member.drive) else { return };
@@ -76,8 +79,8 @@ impl Members {
         if delay_ms >= longest_ms || time.awake_ms >= at_ms + 2 * longest_ms {
             view.longest = (delay_ms, time.awake_ms);
         }
-        if is_paced {
-            view.paced_until_ms = time.boot_ms + PACED_MS;
+        if is_saturated {
+            view.saturated_until_ms = time.boot_ms + SATURATED_MS;
         }
     }
 }

@@ -9,8 +9,8 @@
 //! slow once it alone has blocked the commit for `shrink_after`. By the same rule, a member that
 //! is ahead of a blocked commit is not slow, whatever it was before.
 //!
-//! A member that paces its writers on a healthy drive is never late (`drive`). `drift` and
-//! `convergence` slow the clients down for it instead.
+//! A member on a saturated drive is never late (`drive`). `trailing` slows the clients down for it
+//! instead.
 
 use super::{LinkState, MemberId, MemberSet, Members, Quorums, ReplicaSet, Time};
 use holdfast_types::Lsn;
@@ -46,8 +46,8 @@ pub(super) struct LagTracker {
     leads: Option<(Lsn, u64)>,
     /// The boot clock time until which the path to the member is known to fail.
     path_fails_until_ms: Option<u64>,
-    /// Whether the member's own pacing explains its lateness at present.
-    pub(super) is_paced: bool,
+    /// Whether the load on the member's drive explains its lateness at present.
+    pub(super) is_saturated: bool,
     is_slow: bool,
 }
 
@@ -99,7 +99,7 @@ impl LagTracker {
         let long = shrink_after * SLOW_FACTOR;
         if let Some((lsn, since)) = self.awaited {
             let (confirmed, waited) = (matched >= lsn, now.saturating_duration_since(since));
-            let is_late = waited >= shrink_after / LATE_DIVISOR && !self.is_paced;
+            let is_late = waited >= shrink_after / LATE_DIVISOR && !self.is_saturated;
             if is_late {
                 self.last_late = Some(now);
                 self.is_slow |= self.late_for + waited >= long;
@@ -129,10 +129,10 @@ impl Members {
         }
     }
 
-    /// Notes which members are paced, before their lateness is judged.
-    pub(super) fn note_pacing(&mut self, time: &Time) {
+    /// Notes which drives are saturated, before their lateness is judged.
+    pub(super) fn note_saturation(&mut self, time: &Time) {
         for member in self.iter_mut() {
-            member.lag_tracker.is_paced = member.drive.is_paced(time);
+            member.lag_tracker.is_saturated = member.drive.is_saturated(time);
         }
     }
 
@@ -170,7 +170,7 @@ impl Members {
             && Quorums::new(current.without(behind), None).commits_on(ahead, set.minimum());
         let Some(member) = self.get_mut(id).filter(|_| is_only_obstacle) else { return };
         let tracker = &mut member.lag_tracker;
-        if tracker.is_paced {
+        if tracker.is_saturated {
             tracker.blocks = None;
             return;
         }

@@ -1,9 +1,7 @@
 //! The engine's state for one member: its link state, replication progress, credits and retry
 //! timer.
 
-use super::{
-    MemberId, MemberSet, convergence::Convergence, drift::Drift, drive::DriveView, lag::LagTracker,
-};
+use super::{MemberId, MemberSet, drive::DriveView, lag::LagTracker, trailing::Trail};
 use holdfast_types::{Backoff, Lsn};
 use holdfast_wire::{Credits, Promise, Refusal, StreamSession};
 use std::time::{Duration, Instant};
@@ -102,8 +100,7 @@ pub(super) struct MemberProgress {
     /// The boot clock time at which the lease from the member's node expires.
     pub(super) lease_until_ms: u64,
     pub(super) lag_tracker: LagTracker,
-    pub(super) convergence: Convergence,
-    pub(super) drift: Drift,
+    pub(super) trail: Trail,
     pub(super) drive: DriveView,
     /// The time since which the member has not been streaming.
     pub(super) absent_since: Option<Instant>,
@@ -150,8 +147,7 @@ impl MemberProgress {
             polled: 0,
             lease_until_ms: 0,
             lag_tracker: LagTracker::default(),
-            convergence: Convergence::default(),
-            drift: Drift::default(),
+            trail: Trail::default(),
             drive: DriveView::default(),
             absent_since: Some(now),
             fetches: None,
@@ -197,8 +193,7 @@ impl MemberProgress {
 
     /// Returns whether the member cannot keep up with the writes.
     pub(super) fn is_slow(&self) -> bool {
-        self.is(LinkState::Streaming) && self.lag_tracker.is_slow()
-            || self.convergence.is_too_slow()
+        self.is(LinkState::Streaming) && self.lag_tracker.is_slow() || self.trail.is_too_slow()
     }
 
     /// Returns the last record that a member which streams or catches up is known to hold.

@@ -18,7 +18,8 @@ pub const OVERFLOW_GAIN_MS: u64 = 2;
 const CAPPED_UNIT_US: u64 = 200;
 /// Reads overflow from such a member as soon as this much work is queued.
 const CAPPED_DEPTH: u64 = 4;
-/// A member keeps this many reads however slow it is, so a light load stays on it.
+/// A member keeps this many reads however slow it is, so a light load stays on it, unless it
+/// queues behind other volumes.
 pub const LIGHT_READ_DEPTH: u64 = 2;
 /// The further saving that each unit of work needs, which is its time on a link of 2 Gbit/s.
 const TRANSFER_US: u64 = 128;
@@ -123,7 +124,8 @@ impl Overflow {
         let may_cross = self.may_cross == Some(true) || prompt.clone().all(is_far);
         let allowed = prompt.filter(|it| may_cross || !is_far(it));
         let nearest = allowed.clone().min_by_key(|it| (it.lag_tracker.trails(time), is_far(it)))?;
-        if self.backlog(nearest.id).fetches < LIGHT_READ_DEPTH || waits_for_cpu(nearest, time) {
+        let is_light = self.backlog(nearest.id).fetches < LIGHT_READ_DEPTH;
+        if is_light && !is_crowded(nearest, time) || waits_for_cpu(nearest, time) {
             return Some((nearest, false));
         }
         let work = work(fetch);
@@ -237,6 +239,12 @@ fn waits_for_cpu(member: &MemberProgress, time: &Time) -> bool {
             u64::from(drive.read_delay_us) < DRIVE_DELAY_US_MIN
                 && u64::from(drive.service_us) < CAPPED_UNIT_US
         })
+}
+
+/// Returns whether the reads of several volumes make up a long queue at a member's drive.
+fn is_crowded(member: &MemberProgress, time: &Time) -> bool {
+    let drive = member.drive.fresh(time);
+    drive.is_some_and(|it| it.volumes > 1 && u64::from(it.read_delay_us) >= RELIEF_MS * 1000)
 }
 
 /// The cost of a fetch, in small requests.

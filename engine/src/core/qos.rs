@@ -12,7 +12,7 @@ pub use limits::SharedLimits;
 
 use super::{
     CommandBuffer, EngineCommand, EngineCore, LinkState, MEMBERS_MAX, MemberId, MemberSet, Members,
-    stats::VolumeStats,
+    stats::VolumeStats, trailing::Writers,
 };
 use bucket::TokenBucket;
 use holdfast_block::{Op, Request, SessionId};
@@ -72,7 +72,7 @@ pub(super) struct Throttle {
     config: Option<QosConfig>,
     limits: Limits,
     background_bytes: TokenBucket,
-    /// The limit on writes that lets a member catch up (`convergence`, `drift`).
+    /// The limit on writes that lets a member catch up (`trailing`).
     writes: TokenBucket,
     /// The cost of all client writes, in small writes.
     written: u64,
@@ -84,6 +84,8 @@ pub(super) struct Throttle {
     lifted_until: Option<Instant>,
     /// Why the last attempt to start the queued client requests stopped.
     cause: Option<ThrottleCause>,
+    /// The direction and the depth of the request at which it stopped.
+    held: Option<(Direction, u32)>,
     /// The last turn until which client requests had waited for the volume's limits.
     limited_at: Option<Instant>,
     /// The time at which to retry the queued requests, unless a reply triggers the retry earlier.
@@ -99,8 +101,10 @@ impl Throttle {
         self.config = Some(config);
     }
 
-    pub(super) fn written(&self) -> u64 {
-        self.written
+    /// Describes the clients, who have `requests` in flight or waiting.
+    pub(super) fn writers(&self, requests: usize) -> Writers {
+        let share = self.depth_max.map(|depth| depth / REQUEST_DEPTH);
+        Writers { written: self.written, requests: requests as u64, share }
     }
 
     pub(super) fn limit_writes(&mut self, rate: Option<u64>) {
@@ -173,7 +177,7 @@ impl Throttle {
             Some(most) if in_flight > 0 && in_flight + depth > most => ThrottleCause::DiskShare,
             _ => return true,
         };
-        self.cause = Some(cause);
+        (self.cause, self.held) = (Some(cause), Some((direction, depth)));
         false
     }
 
@@ -216,7 +220,8 @@ impl Throttle {
     #[inline]
     pub(super) fn tick(&mut self, now: Instant, waiting: usize, stats: &mut VolumeStats) -> bool {
         // Requests that wait for the volume's own limits do not count as demand on the disks.
-        let demand = if self.cause == Some(ThrottleCause::DiskShare) { waiting } else { 0 };
+        let held = self.held.filter(|_| self.cause == Some(ThrottleCause::DiskShare));
+        let demand = held.map(|(direction, depth)| (direction, u64::from(depth) * waiting as u64));
         let elapsed_ns = self.meter.advance(now, demand);
         if let Some(cause) = self.cause {
             stats.throttled(cause, elapsed_ns);

@@ -191,7 +191,7 @@ impl EngineCore {
     pub fn is_idle(&self) -> bool {
         let last = self.log.last();
         let all = self.members.which(|m| {
-            let needs_ticks = m.lag_tracker.is_slow() || m.convergence.is_measuring();
+            let needs_ticks = m.lag_tracker.is_slow() || m.trail.is_catching_up();
             m.is_complete(last) && m.commit_sent >= self.log.commit() && !needs_ticks
         });
         self.state.name() == StateName::Serving

@@ -3,8 +3,6 @@
 
 mod attach;
 mod catchup;
-mod convergence;
-mod drift;
 mod drives;
 mod full;
 mod hedge;
@@ -30,4 +28,6 @@ mod snapshots;
 mod space;
 mod stopping;
 mod tap;
+mod trailing_learner;
+mod trailing_voter;
 mod world;

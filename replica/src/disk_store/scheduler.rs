@@ -1,5 +1,5 @@
 //! The scheduler of a drive (ADR 0136). It measures the drive (`meter`), keeps the queue of apply
-//! passes short for commits and reads (`depth`), and gives background work what clients leave
+//! passes short for commits and reads (`depth`), lets paced volumes take turns (`order`), and gives background work what clients leave
 //! (`background`). It answers the loads that engines report with their shares (`fair`, ADR 0062) and
 //! with a report on the drive.
 
@@ -7,6 +7,7 @@ pub(crate) mod background;
 mod depth;
 mod fair;
 pub(crate) mod meter;
+mod order;
 mod reference;
 mod stripes;
 #[cfg(test)]
@@ -16,11 +17,14 @@ use crate::disk_store::state::output::APPLY_IN_FLIGHT_MAX;
 use background::{BackgroundPacer, ClientState};
 use depth::ApplyDepth;
 use fair::FairShares;
-use holdfast_types::StripeId;
+use holdfast_types::{StripeId, VolumeId};
 use holdfast_wire::{ClientLoad, DiskShare};
 use meter::{DriveMeter, PartRates, Work};
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 use stripes::StripeLoads;
 
 /// At this interval, background work and volumes with deep queues are throttled to their minimum,
@@ -33,6 +37,8 @@ const PROBE_MS: u64 = 400;
 
 /// A part that has not ticked for this long no longer counts.
 const PART_MS: u64 = 1000;
+/// Writers count as waiting for this long after they have pressed a pass, which spans the gap to the next.
+const PRESSED_MS: u64 = 2000;
 /// Each part may apply this many slots at a time, so that its thread has work on a fast drive.
 const PART_APPLY_DEPTH_MIN: usize = 16;
 
@@ -40,6 +46,10 @@ const PART_APPLY_DEPTH_MIN: usize = 16;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PassActivity {
     pub(super) is_applying: bool,
+    /// Whether writers log faster than an unhurried pass applies.
+    pub(super) is_pressed: bool,
+    /// The reads and whole-slot writes of clients that are in flight.
+    pub(super) client_depth: usize,
     /// The pass's requests in flight, unless it alternates with the WAL.
     pub(super) depth: u64,
     /// The depth that the pass wants, if it is hurried and its requests make up the drive's queue.
@@ -68,6 +78,8 @@ pub(crate) struct DriveLoads {
     work: Work,
     /// The demand of all passes at that step.
     demand: usize,
+    /// The time until which writers count as waiting for the passes.
+    pressed_until_ms: u64,
 }
 
 /// One part's view of its drive's loads, and the decisions that follow from them.
@@ -103,13 +115,24 @@ impl DriveScheduler {
         self.apply_depth_max.unwrap_or(APPLY_IN_FLIGHT_MAX)
     }
 
+    /// Orders paced records. `describe` returns a record's volume and charge.
+    pub(super) fn order<T>(
+        &self,
+        records: &mut VecDeque<T>,
+        describe: impl Fn(&T) -> (VolumeId, u64),
+    ) {
+        let drive = self.drive.lock();
+        order::interleave(records, describe, |volume| drive.volumes.weight(volume.first_stripe()));
+    }
+
     /// Takes one step of the feedback loops. `has_requests` says whether any engine has read or
     /// written since the last tick.
     pub(super) fn tick(&mut self, now_ms: u64, has_requests: bool, pass: PassActivity) {
         self.background.advance(now_ms);
         let own_work = self.meter.tick(now_ms, self.others);
         let mut drive = self.drive.lock();
-        let DriveLoads { volumes, stripes, parts, apply_depth, work, demand } = &mut *drive;
+        let DriveLoads { volumes, stripes, parts, apply_depth, work, demand, pressed_until_ms } =
+            &mut *drive;
         let (own, has_background, rates) = (self.part, self.background.is_used, self.meter.rates());
         parts
             .insert(own, PartActivity { at_ms: now_ms, has_requests, has_background, pass, rates });
@@ -131,6 +154,11 @@ impl DriveScheduler {
             (apply_depth.get(), others.clone().filter(|it| it.pass.is_applying));
         let least = if depth < APPLY_IN_FLIGHT_MAX { 1 } else { PART_APPLY_DEPTH_MIN };
         self.apply_depth_max = Some(depth.div_ceil(1 + applying.count()).max(least));
+        if pass.is_pressed {
+            *pressed_until_ms = now_ms + PRESSED_MS;
+        }
+        let is_short = now_ms < *pressed_until_ms && depth < APPLY_IN_FLIGHT_MAX;
+        self.background.depth_max = is_short.then(|| self.apply_depth_max().max(pass.client_depth));
         self.others = others.clone().fold(PartRates::default(), |sum, it| sum.plus(it.rates));
         self.background.other_parts = others.filter(|it| it.has_background).count() as u64;
         let has_requests = parts.values().any(|it| it.has_requests);

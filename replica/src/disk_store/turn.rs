@@ -131,6 +131,9 @@ impl DiskStore {
     #[inline]
     fn empty_outbox(&mut self) {
         let room = self.pace().room_for_records();
+        if self.journal.wal_queue.is_paced() && (1..u64::MAX).contains(&room) {
+            self.order_outbox();
+        }
         self.logger().empty_outbox(room);
     }
 
@@ -143,9 +146,9 @@ impl DiskStore {
     /// applies and checkpoints what remains, regardless of the thresholds.
     pub fn tick(&mut self, now_ms: u64) {
         self.clock.tick(now_ms);
-        let (pass, is_pressed) = (self.pace().activity(), self.pace().is_pressed_by_writers());
+        let pass = self.pace().activity();
         self.scheduler.tick(now_ms, self.clock.clients.is_recent(), pass);
-        self.apply_pass.backlog.tick(is_pressed);
+        self.apply_pass.backlog.tick(pass.is_pressed);
         if let Some(throttle) = &mut self.apply_pass.throttle {
             throttle.tick(self.journal.wal_queue.is_paced());
         }

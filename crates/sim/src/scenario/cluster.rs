@@ -22,7 +22,7 @@
 //! - `scrub` compares replicas, and `bit_rot` corrupts them.
 //! - `snapshots` and `clones` are operator workloads, which `snapshot_checks` verifies.
 //! - `checker` checks the invariants during a run, and `quiescence` checks its end.
-//! - [`calm`] runs a cluster without faults, and [`capped`] overloads its disks.
+//! - [`calm`] runs a cluster without faults, and [`capped`] and [`paced`] overload its disks.
 
 mod bit_rot;
 pub mod calm;
@@ -46,6 +46,7 @@ mod nbd_client;
 mod network_faults;
 mod node_faults;
 mod outbound;
+pub mod paced;
 mod packet;
 mod page_checks;
 mod params;

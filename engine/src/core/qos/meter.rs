@@ -43,6 +43,8 @@ struct Flow {
     depth: u32,
     /// The integral of `depth` over the report interval, in depth times nanoseconds.
     area: u64,
+    /// The same for the requests that waited for a share.
+    waiting_area: u64,
     /// The integral of `depth` over the latency interval. The next field is the total depth of the
     /// requests that ended in that interval.
     latency_area: u64,
@@ -69,9 +71,6 @@ pub(super) struct LoadMeter {
     now: Option<Instant>,
     /// Indexed by [`Direction`].
     flows: [Flow; 2],
-    requests: u32,
-    /// The integral of the depth that waited for a share, over the report interval.
-    waiting_area: u64,
     /// The time since the report interval, the latency interval and the baseline period began.
     report_ns: u64,
     latency_ns: u64,
@@ -93,28 +92,26 @@ impl LoadMeter {
 
     pub(super) fn started(&mut self, direction: Direction, depth: u32) {
         self.flows[direction as usize].depth += depth;
-        self.requests += 1;
     }
 
     pub(super) fn ended(&mut self, direction: Direction, depth: u32) {
         let flow = &mut self.flows[direction as usize];
         flow.depth -= depth;
         flow.ended += u64::from(depth);
-        self.requests -= 1;
     }
 
-    /// Integrates up to `now`, and returns the nanoseconds since the last call. The `waiting`
-    /// requests are taken to be as large as those in flight.
+    /// Integrates up to `now`, and returns the nanoseconds since the last call. The depth
+    /// `waiting` has waited for a share meanwhile.
     #[inline]
-    pub(super) fn advance(&mut self, now: Instant, waiting: usize) -> u64 {
+    pub(super) fn advance(&mut self, now: Instant, waiting: Option<(Direction, u64)>) -> u64 {
         let before = self.now.replace(now).unwrap_or(now);
         let ns = now.saturating_duration_since(before).as_nanos() as u64;
         for flow in &mut self.flows {
             flow.area = flow.area.saturating_add(ns.saturating_mul(flow.depth.into()));
         }
-        if waiting > 0 {
-            let depth = u64::from(self.depth() / self.requests.max(1)) * waiting as u64;
-            self.waiting_area = self.waiting_area.saturating_add(ns.saturating_mul(depth));
+        if let Some((direction, depth)) = waiting {
+            let area = &mut self.flows[direction as usize].waiting_area;
+            *area = area.saturating_add(ns.saturating_mul(depth));
         }
         self.report_ns += ns;
         ns
@@ -130,12 +127,11 @@ impl LoadMeter {
         let [reads, writes] = self.flows.each_mut().map(|flow| {
             flow.latency_area = flow.latency_area.saturating_add(flow.area);
             u128::from(std::mem::take(&mut flow.area))
+                + u128::from(std::mem::take(&mut flow.waiting_area))
         });
         self.measure_latency(ns);
-        let demand = reads + writes + u128::from(std::mem::take(&mut self.waiting_area));
         let mean = |area: u128| u32::try_from(area.div_ceil(ns.into())).unwrap_or(u32::MAX);
-        let depth = mean(demand);
-        let write_depth = (u128::from(depth) * writes).div_ceil((reads + writes).max(1)) as u32;
+        let (depth, write_depth) = (mean(reads + writes), mean(writes));
         self.silent_ns += ns;
         let is_worth = depth >= QUIET_DEPTH || depth > 0 && self.silent_ns >= QUIET_REPORT_NS;
         (is_worth || needed).then(|| {

@@ -116,6 +116,22 @@ fn reads_leave_the_node_for_a_busy_drive_and_not_for_a_busy_cpu() {
     }
 }
 
+#[test]
+fn a_light_reader_leaves_a_drive_only_if_other_volumes_crowd_it() {
+    for (volumes, overflows) in [(1, false), (8, true)] {
+        let mut rig = TestEngine::serving(3);
+        rig.core.set_read_zones(MemberSet::EMPTY, false);
+        for tag in 0..100 {
+            report(&mut rig, [DriveReport { volumes, ..drive(1000, 8) }; 3]);
+            rig.request(1, tag, Op::Read { offset: 0, len: 4096 });
+            rig.turn();
+            rig.tick(Duration::from_millis(8));
+            rig.read_done(1, 7);
+        }
+        assert_eq!(rig.core.counters().overflowed_reads > 0, overflows, "{volumes} volumes");
+    }
+}
+
 /// Members 0 and 1 store 4,000 records a second, and member 2 a quarter of that. Returns whether it
 /// is demoted within a minute, and its backlog at the end.
 fn trail_with(third: DriveReport) -> (bool, u64) {
@@ -143,13 +159,17 @@ fn trail_with(third: DriveReport) -> (bool, u64) {
 }
 
 #[test]
-fn a_paced_replica_keeps_its_vote_unless_its_drive_is_slower() {
+fn a_saturated_replica_keeps_its_vote_unless_its_drive_is_slower() {
     let paced = DriveReport { paced_percent: 90, ..drive(300, 0) };
-    let (is_demoted, backlog) = trail_with(paced);
-    assert!(!is_demoted && backlog <= 600, "{backlog} records behind");
+    for saturated in [DriveReport { volumes: 1, ..paced }, drive(300, 0)] {
+        let (is_demoted, backlog) = trail_with(saturated);
+        assert!(!is_demoted && backlog <= 600, "{backlog} records behind on {saturated:?}");
+    }
     let quarter = Throughput { requests_per_s: 750, bytes_per_s: CAP.bytes_per_s / 4 };
     for other in [
-        drive(300, 0),
+        // Neither other volumes nor a lack of time explain the lag of these two.
+        DriveReport { volumes: 1, ..drive(300, 0) },
+        drive(100, 0),
         DriveReport { recent: quarter, ..paced },
         DriveReport { service_us: 500_000, ..paced },
     ] {

@@ -214,13 +214,15 @@ impl ApplyPacer<'_> {
             && self.client_depth() < allowed;
         PassActivity {
             is_applying: in_flight > 0,
+            is_pressed: self.is_pressed_by_writers(),
+            client_depth: self.client_depth(),
             depth: if self.holds_frames() { 0 } else { in_flight as u64 },
             demand: if fills_queue && !self.alternates(wanted) { wanted } else { 0 },
         }
     }
 
     /// Whether writers log faster than an unhurried pass applies.
-    pub(crate) fn is_pressed_by_writers(&self) -> bool {
+    fn is_pressed_by_writers(&self) -> bool {
         !self.apply_pass.is_idle()
             && !self.clock.is_quiet()
             && (self.journal.wal_queue.is_paced() || self.depth() >= APPLY_IN_FLIGHT_MAX / 4)

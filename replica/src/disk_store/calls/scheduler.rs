@@ -3,6 +3,7 @@
 use crate::disk_store::{
     DiskStore,
     scheduler::{DriveLoads, meter::Queue},
+    state::wal_queue::OutboxItem,
 };
 use holdfast_types::StripeId;
 use holdfast_wire::{ClientLoad, DiskShare};
@@ -26,6 +27,22 @@ impl DiskStore {
             };
         }
         self.scheduler.report(stripe, load, now_ms)
+    }
+
+    /// Lets the volumes of the paced records take turns. A control entry must follow all earlier records.
+    #[cold]
+    pub(crate) fn order_outbox(&mut self) {
+        let (queue, replicas) = (&mut self.journal.wal_queue, &self.replicas);
+        if queue.has_control || replicas.totals().active < 2 {
+            return;
+        }
+        self.scheduler.order(&mut queue.outbox, |item| match item {
+            OutboxItem::Record { replica_no, charge, .. } => (
+                replicas.get(*replica_no).map(|it| it.stripe.volume()).unwrap_or_default(),
+                *charge,
+            ),
+            OutboxItem::Control(_) => unreachable!("the outbox has only records"),
+        });
     }
 
     /// Measures the drive's queue. Call this after [`Self::complete`], and before new operations

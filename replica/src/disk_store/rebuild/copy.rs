@@ -23,7 +23,7 @@ use crate::store::MapId;
 use holdfast_io::{Buf, DiskError, Op, OpResult};
 use holdfast_types::{BLOCK_BYTES, SlotNo, block_crc};
 use holdfast_wal::Ring;
-use holdfast_wire::Refusal;
+use holdfast_wire::{BYTES_PER_REQUEST, Refusal};
 use slab::Slab;
 use std::collections::VecDeque;
 
@@ -68,6 +68,8 @@ pub(crate) struct Copies {
     /// Queued disk reads, as task number and run index.
     queue: VecDeque<(usize, u32)>,
     in_flight: usize,
+    /// The units of work of those reads.
+    depth: usize,
     /// The tasks whose grant is not due yet, in the order of their grants.
     delayed: VecDeque<usize>,
     /// Maximum slot data in one reply. A single slot may exceed it.
@@ -77,12 +79,17 @@ pub(crate) struct Copies {
 impl Copies {
     pub(crate) fn new(slots_bytes_max: usize) -> Self {
         let (queue, delayed) = (VecDeque::new(), VecDeque::new());
-        Self { tasks: Slab::default(), queue, in_flight: 0, delayed, slots_bytes_max }
+        Self { tasks: Slab::default(), queue, in_flight: 0, depth: 0, delayed, slots_bytes_max }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.tasks.is_empty()
     }
+}
+
+/// Returns the cost of reading a run, in small requests.
+fn units(run: &CopyRun) -> usize {
+    1 + run.crcs.len() * BLOCK_BYTES / BYTES_PER_REQUEST
 }
 
 /// Serves the requests that need disk reads. The lookups are in `source` and `digest`.
@@ -192,7 +199,7 @@ impl Copier<'_> {
     }
 
     fn start_copy_reads(&mut self) {
-        while self.copies.in_flight < COPY_READS_MAX {
+        while self.copies.in_flight < COPY_READS_MAX && self.pacer.has_room(self.copies.depth) {
             let Some((number, at)) = self.copies.queue.pop_front() else { return };
             let task = self.copies.tasks.get_mut(number);
             let Some(run) = task.and_then(|task| task.runs.get(at as usize)) else {
@@ -201,6 +208,7 @@ impl Copier<'_> {
             let (file, offset) = (run.file, run.offset);
             let buf = self.out.pool.alloc(run.crcs.len() * BLOCK_BYTES);
             self.copies.in_flight += 1;
+            self.copies.depth += units(run);
             self.out.ops.push(token(IoPurpose::Copy, number, at), Op::Read { file, offset, buf });
         }
     }
@@ -215,6 +223,7 @@ impl Copier<'_> {
         let Some(task) = self.copies.tasks.get_mut(number) else {
             unreachable!("a read completed without a task")
         };
+        self.copies.depth -= units(&task.runs[at as usize]);
         task.waiting -= 1;
         match result {
             Ok(OpResult::Read(buf)) => {

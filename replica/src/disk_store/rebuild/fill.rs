@@ -372,6 +372,7 @@ impl FillHandler<'_> {
         while let Some(copy) = task.slots.get(task.plans.len())
             && task.grant.bytes > 0
             && task.in_flight < IN_FLIGHT_MAX
+            && self.pacer.has_room(task.in_flight as usize * (1 + self.fills.tasks.len()))
             && self.pacer.is_due(task.grant)
         {
             let here = match self.storage.store.lookup(task.target.map, copy.slot) {

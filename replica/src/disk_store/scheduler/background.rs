@@ -3,6 +3,9 @@
 //!
 //! The rate also sets the size of each transfer. A client request may have to wait for a whole
 //! transfer, so small and frequent ones disturb it less than large and rare ones.
+//!
+//! A catch-up must outrun the writers, so it has no rate. On a drive whose writers wait for a pass,
+//! no kind of transfer keeps a longer queue than that pass, which thus gets half of the drive.
 
 use super::{PROBE_EVERY_MS, PROBE_MS, reference::ReferenceLatency};
 use holdfast_types::SLOT_BYTES;
@@ -55,6 +58,8 @@ pub(crate) struct BackgroundPacer {
     pub(super) is_used: bool,
     /// The other parts of the drive that have background work, and so share the rate.
     pub(super) other_parts: u64,
+    /// The depth that the apply pass may have, while writers wait for it and its queue is short.
+    pub(super) depth_max: Option<usize>,
     /// The start of the next probe.
     probe_ms: u64,
     is_probing: bool,
@@ -104,6 +109,11 @@ impl BackgroundPacer {
             }
         };
         self.found = next.map(|rate| rate.clamp(RATE_MIN, RATE_MAX));
+    }
+
+    /// Returns whether a transfer may start beside others of this `depth`, in units of work.
+    pub(crate) fn has_room(&self, depth: usize) -> bool {
+        self.depth_max.is_none_or(|most| depth < most)
     }
 
     /// Schedules a transfer of up to `bytes_max`. Transfers start in the order of their grants.

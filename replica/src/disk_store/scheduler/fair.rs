@@ -5,7 +5,7 @@
 //! therefore has a floor, which rises for as long as that volume does not slow down.
 
 use super::{PROBE_EVERY_MS, PROBE_MS, reference::ReferenceLatency};
-use holdfast_types::{IdMap, StripeId};
+use holdfast_types::{IdMap, Qos, StripeId};
 use holdfast_wire::{ClientLoad, REQUEST_DEPTH};
 use std::ops::RangeInclusive;
 
@@ -84,6 +84,11 @@ impl FairShares {
     /// Returns the number of volumes that have reported a load in the last second.
     pub(super) fn len(&self) -> usize {
         self.reports.len()
+    }
+
+    /// Returns the weight that a volume has reported, or the default.
+    pub(super) fn weight(&self, stripe: StripeId) -> u32 {
+        self.reports.get(&stripe).map_or(Qos::default().weight, |report| report.load.weight)
     }
 
     /// Records a volume's load, and returns the limit on its depth if it needs one.

@@ -166,6 +166,15 @@ fn the_background_rate_drops_periodically_to_probe_latency() {
 }
 
 #[test]
+fn paced_volumes_take_turns_by_weight_and_keep_their_own_order() {
+    let (mut disk, volume) = (DriveScheduler::default(), |nth| StripeId::from_u128(nth).volume());
+    disk.report(volume(2).first_stripe(), load(200, 100), 0);
+    let mut records = [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1), (2, 2), (2, 3), (3, 0)].into();
+    disk.order(&mut records, |(nth, _)| (volume(*nth), 8192));
+    assert_eq!(records, [(1, 0), (2, 0), (3, 0), (2, 1), (1, 1), (2, 2), (2, 3), (1, 2)]);
+}
+
+#[test]
 fn no_report_overflows() {
     let mut disk = DriveScheduler::default();
     for (volume, value) in [u32::MAX, 0, 1, u32::MAX].into_iter().enumerate() {

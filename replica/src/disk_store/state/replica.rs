@@ -68,6 +68,8 @@ pub(crate) struct Replica {
     pub(crate) replica_label: Arc<[u8]>,
     /// The charge of the replica's unapplied records.
     pub(crate) totals: ReplicaTotals,
+    /// The charge of its records in the outbox.
+    pub(crate) outgoing: u64,
     /// The time at which the replica's hold expires.
     pub(crate) held_until_ms: Option<u64>,
     /// The last acknowledgement sent.
@@ -107,6 +109,7 @@ impl Replica {
             torn: Torn::No,
             replica_label: Arc::default(),
             totals: ReplicaTotals::default(),
+            outgoing: 0,
             held_until_ms: None,
             acked: None,
             ack_due: false,

@@ -266,6 +266,7 @@ impl ReplicaTable {
         };
         let charge = self.totals.add(&mut replica.totals, &record.op);
         self.totals.outgoing += charge;
+        replica.outgoing += charge;
         replica.index_record(&mut self.nodes, storage, lsn, &record.op);
         if matches!(record.op, LogOp::Snapshot(_)) {
             self.with_snapshot_ops.insert(replica_no);
@@ -275,8 +276,11 @@ impl ReplicaTable {
     }
 
     /// Accounts for a record with this charge that has left the outbox.
-    pub(crate) fn left_outbox(&mut self, charge: u64) {
+    pub(crate) fn left_outbox(&mut self, replica_no: ReplicaNo, charge: u64) {
         self.totals.outgoing -= charge;
+        if let Some(replica) = self.get_mut(replica_no) {
+            replica.outgoing = replica.outgoing.saturating_sub(charge);
+        }
     }
 
     /// Reserves `carry` bytes for carrying forward an unsettled record that was just logged.

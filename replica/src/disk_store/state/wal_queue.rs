@@ -1,7 +1,8 @@
 //! Queues entries for the WAL and tracks them until they are durable.
 //!
-//! Records and control entries pass through one FIFO queue, the *outbox*. It is emptied in the same
-//! turn unless the ring is short of space, writers are paced, or the WAL is switching rings.
+//! Records and control entries pass through one queue, the *outbox*. It is emptied in the same
+//! turn unless the ring is short of space, writers are paced, or the WAL is switching rings. Only paced
+//! records of different volumes can overtake each other.
 
 use crate::disk_store::{
     meta::EntryMeta,

@@ -86,11 +86,23 @@ impl CreditCalculator<'_> {
             self.replicas.get(replica_no).is_some_and(|replica| replica.totals.unapplied > 0);
         let active = self.replicas.totals().active + u64::from(!is_active);
         let part = (credits.wal_bytes / active).max(PART_WAL_BYTES_MIN);
-        credits.wal_bytes = credits.wal_bytes.min(part);
+        credits.wal_bytes =
+            credits.wal_bytes.min(part).min(self.outbox_left(replica_no, credits, active));
         if let Some(bytes) = self.replicas.wal_quota_left(replica_no, self.journal.limits()) {
             credits.wal_bytes = credits.wal_bytes.min(bytes);
         }
         credits
+    }
+
+    /// Paced records use up the `credits` of all `active` volumes. Each may therefore have only its part
+    /// of them, which a replica outside its quorum would otherwise exceed.
+    fn outbox_left(&self, replica_no: ReplicaNo, credits: Credits, active: u64) -> u64 {
+        let own = self.replicas.get(replica_no).map_or(0, |replica| replica.outgoing);
+        if own == 0 || !self.journal.wal_queue.is_paced() {
+            return u64::MAX;
+        }
+        let part = (self.replicas.totals().outgoing + 2 * credits.wal_bytes) / active;
+        part.max(PART_WAL_BYTES_MIN).saturating_sub(own) / 2
     }
 
     /// Returns the volumes whose hold leaves too few credits for the next record. Abandoning the

@@ -71,8 +71,8 @@ impl WalSubmitter<'_> {
     }
 
     fn was_logged(&mut self, sent: OutboxItem, entry: Option<EntryId>) {
-        if let OutboxItem::Record { charge, .. } = &sent {
-            self.replicas.left_outbox(*charge);
+        if let OutboxItem::Record { replica_no, charge, .. } = &sent {
+            self.replicas.left_outbox(*replica_no, *charge);
         }
         match (sent, entry) {
             (OutboxItem::Record { replica_no, lsn, payload_bytes, .. }, Some(entry)) => {

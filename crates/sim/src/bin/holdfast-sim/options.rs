@@ -9,7 +9,7 @@ usage: holdfast-sim [SCENARIO]... [--seeds N] [--from S] [--threads T]
        holdfast-sim SCENARIO --shrink SEED
        holdfast-sim [SCENARIO]... --hashes [--seeds N] [--from S]
 
-SCENARIO is replica, every-cut, epochs, cluster, full-disks, scrubs, forgery, nvme, stripes, calm, divided or capped.
+SCENARIO is replica, every-cut, epochs, cluster, full-disks, scrubs, forgery, nvme, stripes, calm, divided, capped or paced.
 By default, all scenarios run.
 LIMIT trims the seed's plan: --only 3,7,12 (the steps to keep, or `none`), --until N (turns,
 or milliseconds of faults), --volumes N or --clients N.

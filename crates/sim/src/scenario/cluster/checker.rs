@@ -27,9 +27,6 @@ use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, ReplicaId, StripeId};
 use holdfast_wire::{FromReplica, Record, RecordOp};
 use std::collections::BTreeMap;
 
-/// One in this many acknowledgements is checked against the durable disk images.
-const COMPARE_EVERY: u64 = 211;
-
 /// The guarantees that a replica has given in its replies.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReplicaPromises {
@@ -328,7 +325,7 @@ impl World {
         if epoch == truth.volume.epoch {
             i4_acked_means_committed::check_copies(id_of, id, &counted, truth.min_replicas)?;
         }
-        if self.counters.writes_acked % COMPARE_EVERY == 7 {
+        if self.counters.writes_acked % self.params.compare_every == 7 {
             for site in holders {
                 self.compare_disk(index, site, record)?;
             }

@@ -6,6 +6,7 @@
 
 mod identify;
 mod replies;
+pub(super) mod steady;
 
 use super::{
     SimEvent, World,
@@ -24,6 +25,7 @@ use crate::{
 use holdfast_frontend::nbd::Mode;
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, SLOT_BLOCKS};
 use std::collections::BTreeMap;
+use steady::SteadyLoad;
 
 /// The maximum number of requests in flight that are not reads.
 const WRITES_MAX: usize = 2;
@@ -113,6 +115,8 @@ pub(super) struct Client {
     stopped: bool,
     /// The client abandons its connection at its next turn.
     abandons: bool,
+    /// The load that replaces the usual mix of requests.
+    steady: Option<SteadyLoad>,
 }
 
 impl Client {
@@ -153,6 +157,7 @@ impl World {
                 state_since_ns: 0,
                 stopped: false,
                 abandons: false,
+                steady: None,
             };
             self.clients.push(client);
             self.plan(index, RETRY_NS);
@@ -205,9 +210,11 @@ impl World {
                 if client.abandons || !stays && oldest.is_some_and(is_late) {
                     return self.client_leaves(index, conn);
                 }
-                if client.pending.len() < self.params.depth {
-                    self.client_submits(index, conn);
-                }
+                let due = match client.steady {
+                    Some(load) => load.depth.saturating_sub(client.pending.len()),
+                    None => usize::from(client.pending.len() < self.params.depth),
+                };
+                (0..due).for_each(|_| self.client_submits(index, conn));
                 let think_ns = self.params.think_ns;
                 self.plan(index, think_ns / 8..think_ns);
             }
@@ -384,7 +391,10 @@ impl World {
         let writes =
             pending.values().filter(|pending| !matches!(pending.ask, ClientOp::Read(_))).count();
         let read_only = writes >= WRITES_MAX || !self.clients[index].writes;
-        let ask = self.draw_ask(index, read_only);
+        let ask = match self.clients[index].steady {
+            Some(load) => self.draw_steady(index, load),
+            None => self.draw_ask(index, read_only),
+        };
         let (begun, since_ns) = (self.next_moment(), self.now_ns());
         if let ClientOp::Write(span, id) = ask {
             self.written.insert(id, span.offset..span.offset + span.len);

@@ -187,7 +187,9 @@ impl World {
         assert!(blocks > COLD_BLOCKS_FROM, "the volume is too small for the discard area");
         let mut members = Vec::new();
         let mut replicas = BTreeMap::new();
-        for node in 0..self.params.replicas {
+        let is_lone = self.params.has_lone_volume && index == 1;
+        let count = if is_lone { 1 } else { self.params.replicas as u8 };
+        for node in 0..usize::from(count) {
             let replica = ReplicaId::from_u128(u128::from(rng.bits()) << 64 | 5);
             let machine = &self.machines[node];
             let at = rng.within(0..self.params.disks as u64) as usize;
@@ -208,8 +210,8 @@ impl World {
             logical_block_bytes,
             history,
             members,
-            replicas: self.params.replicas as u8,
-            min_replicas: self.params.min_replicas,
+            replicas: count,
+            min_replicas: self.params.min_replicas.min(count),
         }));
         let home = rng.within(0..self.machines.len() as u64) as usize;
         let node = self.machines[home].id;

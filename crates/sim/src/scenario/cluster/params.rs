@@ -41,6 +41,8 @@ pub(super) struct ClusterParams {
     pub(super) replicas: usize,
     pub(super) min_replicas: u8,
     pub(super) volumes: usize,
+    /// The second volume has only one replica.
+    pub(super) has_lone_volume: bool,
     /// Blocks of each volume at first.
     pub(super) blocks: u64,
     pub(super) lease_ms: u64,
@@ -60,6 +62,8 @@ pub(super) struct ClusterParams {
     /// The first fault of the run damages a log.
     pub(super) damage_first: bool,
     pub(super) fault_mix: FaultMix,
+    /// One in this many acknowledgements is checked against the durable disk images.
+    pub(super) compare_every: u64,
     /// The slots that are available on each disk until other users return their space.
     pub(super) tight_slots: Option<u64>,
     /// How long a replica may be unavailable before it is replaced. It is set only if there are
@@ -175,6 +179,7 @@ impl ClusterParams {
             replicas: if nodes == 5 && rng.percent(50) { 5 } else { 3 },
             min_replicas: rng.within(1..3) as u8,
             volumes: volumes as usize,
+            has_lone_volume: false,
             blocks,
             lease_ms: rng.within(400..1200),
             shrink_after_ms: rng.within(800..4000),
@@ -187,6 +192,7 @@ impl ClusterParams {
             coded: rng.percent(30),
             damage_first: rng.percent(20),
             fault_mix: FaultMix::draw(rng),
+            compare_every: 211,
             tight_slots,
             disk: DiskOptions {
                 device: rng.percent(20),

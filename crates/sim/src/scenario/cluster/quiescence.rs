@@ -66,7 +66,7 @@ impl World {
     }
 
     /// Runs until every replica is in sync and the repair controllers have nothing left to do.
-    fn settle(&mut self) -> Result<(), Violation> {
+    pub(super) fn settle(&mut self) -> Result<(), Violation> {
         let end_ns = self.now_ns() + QUIESCENCE_NS;
         let settled = |world: &mut Self| {
             let mut volumes = 0..world.volumes.len();
@@ -345,7 +345,7 @@ impl World {
         None
     }
 
-    fn what_is_missing(&self) -> String {
+    pub(super) fn what_is_missing(&self) -> String {
         let volumes = 0..self.volumes.len();
         let mut missing: Vec<String> = volumes
             .filter_map(|index| self.health_problem(index).or_else(|| self.lags(index)))
