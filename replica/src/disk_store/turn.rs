@@ -148,7 +148,8 @@ impl DiskStore {
         self.clock.tick(now_ms);
         let pass = self.pace().activity();
         self.scheduler.tick(now_ms, self.clock.clients.is_recent(), pass);
-        self.apply_pass.backlog.tick(pass.is_pressed);
+        let is_applying = !self.apply_pass.is_idle() && !self.clock.is_quiet();
+        self.apply_pass.backlog.tick(pass.is_pressed, is_applying);
         if let Some(throttle) = &mut self.apply_pass.throttle {
             throttle.tick(self.journal.wal_queue.is_paced());
         }

@@ -136,16 +136,18 @@ impl Backlog {
         }
     }
 
-    pub(crate) fn tick(&mut self, is_pressed: bool) {
+    /// `is_applying` says whether a pass runs beside writers. That counts as pressure on a cached
+    /// backlog, whose short passes slow writers down through the drive before they have to hurry.
+    pub(crate) fn tick(&mut self, is_pressed: bool, is_applying: bool) {
         self.cost.ticks += 1;
-        self.cost.pressed_ticks += u64::from(is_pressed);
+        self.cost.pressed_ticks += u64::from(is_pressed || is_applying && self.is_cached());
         // A burst after a lull must find the whole log.
         if self.cost.ticks >= TRIAL_TICKS && !self.cost.is_sustained() && self.is_cached() {
             self.mode = Mode::WriteBack { until_ms: 0 };
         }
     }
 
-    fn is_cached(&self) -> bool {
+    pub(super) fn is_cached(&self) -> bool {
         matches!(self.mode, Mode::Cached { .. })
     }
 
@@ -177,5 +179,33 @@ impl Backlog {
             }
             mode => mode,
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Runs a pass of ten seconds over writes of 16 KiB, which are read back unless they are cached.
+    fn pass(backlog: &mut Backlog, is_pressed: bool, is_applying: bool) {
+        backlog.begin_pass(0.4, 40 * MIB);
+        backlog.count_writes((1024, 4096));
+        backlog.count_io(IoPurpose::ApplyWrite, 16 << 20);
+        backlog.count_io(IoPurpose::ApplyRead, if backlog.is_cached() { 0 } else { 16 << 20 });
+        (0..100).for_each(|_| backlog.tick(is_pressed, is_applying));
+        backlog.end_pass(0);
+    }
+
+    #[test]
+    fn a_backlog_enters_the_cache_under_pressure_and_stays_while_passes_run() {
+        let mut backlog = Backlog::new(64 * MIB);
+        for (is_pressed, is_applying, is_cached) in
+            [(false, true, false), (true, true, true), (false, true, true), (false, false, false)]
+        {
+            pass(&mut backlog, is_pressed, is_applying);
+            assert_eq!(backlog.is_cached(), is_cached, "{is_pressed}, {is_applying}");
+        }
     }
 }

@@ -267,7 +267,7 @@ impl ApplyPacer<'_> {
     pub(crate) fn lacks_requests(&self) -> bool {
         self.scheduler.apply_depth_max() < APPLY_IN_FLIGHT_MAX / 4
             && !self.apply_pass.is_idle()
-            && self.depth() > APPLY_IN_FLIGHT_BACKGROUND
+            && (self.apply_pass.backlog.is_cached() || self.depth() > APPLY_IN_FLIGHT_BACKGROUND)
     }
 
     /// Whether the pass alternates with the WAL. One group for each frame may be too little for a
