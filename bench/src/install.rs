@@ -30,6 +30,11 @@ pub(crate) const QEMU_ISCSI: Prerequisites =
 /// An iSCSI target in user space.
 pub(crate) const TGT: Prerequisites =
     Prerequisites { programs: &["tgtd", "tgtadm"], packages: &["tgt"] };
+/// MariaDB and its load generator.
+pub(crate) const MARIADB: Prerequisites = Prerequisites {
+    programs: &["mariadbd", "sysbench"],
+    packages: &["mariadb-server", "sysbench"],
+};
 /// The tool that passes packets to a netfilter queue.
 pub(crate) const IPTABLES: Prerequisites =
     Prerequisites { programs: &["iptables"], packages: &["iptables"] };

@@ -4,7 +4,7 @@
 //! rounds in one [`report::Table`], from which all output is rendered. `publish` lists the
 //! measurements of the manual, runs them, and rewrites its tables.
 //!
-//! Scenarios drive `fio` or `postgres` against Holdfast's `nodes` or another `subject`, such as the
+//! Scenarios drive `fio`, `postgres` or `mariadb` against Holdfast's `nodes` or another `subject`, such as the
 //! [`floor`]. They report figures and do not judge them.
 
 mod busy;
@@ -16,6 +16,7 @@ pub mod floor;
 mod install;
 mod logs;
 mod machine;
+mod mariadb;
 mod nodes;
 mod options;
 mod postgres;

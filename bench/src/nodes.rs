@@ -172,6 +172,11 @@ impl Nodes {
         self.settle()
     }
 
+    /// The writes that a volume has received.
+    pub(crate) fn writes(&self, volume: &str) -> Result<u64> {
+        self.call(self.api.volume(volume)).map(|it| it.counters.writes)
+    }
+
     /// Runs a job on a volume of `node`, from before `work` until it returns.
     pub(crate) fn under_load<T>(
         &self,
@@ -180,10 +185,9 @@ impl Nodes {
         job: Job,
         work: impl FnOnce() -> Result<T>,
     ) -> Result<(Figures, T)> {
-        let writes = || self.call(self.api.volume(volume)).map(|it| it.counters.writes);
-        let before = writes()?;
+        let before = self.writes(volume)?;
         let mut fio = Fio::start(job, &self.target(volume, node)?, Length::Seconds(UNLIMITED_S))?;
-        wait("fio's first write", || Ok(writes()? > before || fio.has_ended()?))?;
+        wait("fio's first write", || Ok(self.writes(volume)? > before || fio.has_ended()?))?;
         let result = work()?;
         Ok((fio.stop()?, result))
     }

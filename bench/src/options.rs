@@ -33,6 +33,10 @@ pub(crate) struct Options {
     /// For example: 'other=--ioengine=nbd --uri=nbd://127.0.0.1/scratch'. May be repeated
     #[arg(long, value_name = "NAME=FIO_ARGUMENTS")]
     pub(crate) running: Vec<RunningPeer>,
+    /// A shell command that replaces the snapshot of a running peer's volume. It runs before each
+    /// job that follows a snapshot, with the peer's name as $1
+    #[arg(long, value_name = "COMMAND", requires = "running")]
+    pub(crate) snapshot_command: Option<String>,
     /// Run only these fio jobs, given by name or by a prefix such as `4k-randread`
     #[arg(long, value_delimiter = ',')]
     pub(crate) jobs: Vec<String>,
@@ -69,6 +73,9 @@ pub(crate) struct Options {
     /// pgbench's scale factor; each unit is about 15 MiB
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u32).range(1..))]
     pub(crate) pgbench_scale: u32,
+    /// The rows of sysbench's table; a million take about 240 MiB
+    #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1000..))]
+    pub(crate) sysbench_rows: u32,
     /// The number of times that a node is killed
     #[arg(long, default_value_t = 3)]
     pub(crate) losses: u32,
@@ -101,6 +108,9 @@ pub(crate) struct Options {
     /// The simulated machine of each node
     #[arg(long, value_enum, default_value_t = Machine::Cloud)]
     pub(crate) machine: Machine,
+    /// The latency of the disks in the rows pages, pgbench-in-memory, mariadb and pgbench
+    #[arg(long, default_value_t = 1000, value_parser = value_parser!(u32).range(..=1_000_000))]
+    pub(crate) latency_us: u32,
     /// Run default nodes on write-through loop devices over tmpfs, instead of in --dir
     #[arg(long)]
     pub(crate) fast_drives: bool,
@@ -189,6 +199,7 @@ impl Options {
         (self.snapshots, self.deletions, self.pgbench_scale, self.keep) = (3, 3, 1, 1);
         (self.snapshot_every, self.losses) = (self.snapshot_every.min(1), self.losses.min(1));
         (self.idle_volumes, self.mapped_gib, self.no_install) = (vec![1], vec![1], true);
+        self.sysbench_rows = 10_000;
         self.large_volume.iter_mut().zip(1..).for_each(|(gib, small)| *gib = small);
         self.node_args = ["--wal-segment-mib", "2", "--wal-segments", "16"].map(Into::into).into();
     }

@@ -14,7 +14,7 @@ use crate::nodes::{LOG_MIB, Nodes, setup};
 use crate::sampling::{Process, Sample, usage, wait, wait_quiet};
 use helper::Helper;
 use holdfast_tests::cluster::Setup;
-use holdfast_tests::{Error, Result};
+use holdfast_tests::{Error, Result, command, tools};
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -249,6 +249,24 @@ impl Subject {
             Backend::Floor(_) => wait_quiet(&self.processes()?),
             Backend::Ceph(ceph) => ceph.settle(),
             Backend::Holdfast(nodes) => nodes.settle(),
+        }
+    }
+
+    /// Replaces the first volume's snapshot with a new one. The shell command `for_running` does
+    /// that for a running peer.
+    pub(crate) fn replace_snapshot(&self, for_running: Option<&str>) -> Result<()> {
+        let refusal = |why: &str| Err(Error::Tool(why.to_owned()));
+        match (self.nodes(), self.kind, for_running) {
+            (Some(nodes), ..) => {
+                nodes.delete_snapshots()?;
+                nodes.snapshot(&volume_name(0))?;
+                nodes.settle()
+            }
+            (None, Kind::Running, Some(script)) => {
+                tools::succeed(&mut command!("sh", "-c", script, "sh", &self.name)).map(drop)
+            }
+            (None, Kind::Running, None) => refusal("this job needs --snapshot-command"),
+            (None, ..) => refusal("the benchmark takes no snapshots of this server"),
         }
     }
 

@@ -87,6 +87,22 @@ fn publish_measures_another_release_and_a_running_peer_in_the_same_rounds() {
 }
 
 #[test]
+fn a_running_peer_takes_its_snapshot_with_a_command() {
+    let (dir, mut bench) = bench("compare --peers holdfast-x3 --jobs snapshot --no-syscalls");
+    let volume = dir.path().join("volume");
+    fs::write(&volume, "").unwrap();
+    bench.arg(format!("--running=file=--ioengine=psync --filename={}", volume.display()));
+    let refused = bench.output().unwrap();
+    let log = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && log.contains("needs --snapshot-command"), "{log}");
+    bench.arg(format!("--snapshot-command=cp {0} {0}.$1", volume.display()));
+    assert!(bench.status().unwrap().success());
+    assert!(volume.with_extension("file").exists());
+    let table = table_in(&dir.path().join("outcome.json"));
+    assert!(table.get("snapshot-4k-randwrite-qd32, IOPS", "Ratio") > Some(0.0), "{table:?}");
+}
+
+#[test]
 fn every_server_has_every_figure() {
     let table = measure("compare");
     for id in ["holdfast-x3", "floor", "raw", "qemu-nbd", "quorum"] {
@@ -155,11 +171,16 @@ fn cloud_machines_are_compared_with_one_disk() {
         "4k-randread-qd32, IOPS",
         "1m-read-qd8 after a snapshot, MB/s",
         "Sustained 4k-randwrite-qd256, IOPS",
-        "Sustained 16k-randwrite-qd16, IOPS",
+        "16k-randwrite-qd16, IOPS",
+        "Light writer during a pass, p99 µs",
+        "pgbench in memory, 1 client, TPS",
+        "pgbench in memory, 8 clients, TPS",
+        "MariaDB, 16 clients, TPS",
         "pgbench, 16 clients, TPS",
     ] {
         assert!(table.get(row, "Ratio") > Some(0.0), "{table:?}");
     }
+    assert!(table.get("Light writer, p50 µs", "One disk") >= Some(1000.0), "{table:?}");
 }
 
 #[test]

@@ -2,9 +2,9 @@
 //!
 //! A machine changes only what a node finds. It passes no setting but the paths of its drives.
 
+mod capped_file;
 mod drives;
 
-pub(crate) use drives::Pacer;
 pub use drives::{Cap, FastDrive, SharedCapDrive};
 
 use crate::{Error, Result, cgroup::Cgroup, command, loop_device::LoopDevice, tools};

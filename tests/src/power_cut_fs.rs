@@ -6,9 +6,8 @@
 //! inside the daemon, this sees what really reaches the kernel, so it reverts a write that was
 //! meant to be durable but was never flushed. It needs root and `/dev/fuse`.
 
-mod wire;
+pub(crate) mod wire;
 
-use crate::machine::{Cap, Pacer};
 use crate::{Error, Result, command, tools};
 use rustix::fs::{FallocateFlags, fallocate};
 use std::collections::BTreeMap;
@@ -18,7 +17,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use wire::{Opcode, Reply, Request};
 
 /// Longest wait for a killed process' last operations to arrive.
@@ -53,7 +52,6 @@ struct State {
     open: u64,
     writes: u64,
     syncs: u64,
-    pacer: Option<Pacer>,
 }
 
 /// The node id of the first file. The root directory has id 1.
@@ -95,11 +93,6 @@ impl PowerCutFs {
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.mount
-    }
-
-    /// Holds reads and writes together to `cap`, and makes each write durable at once.
-    pub(crate) fn act_as_capped_disk(&self, cap: Cap) {
-        self.shared.lock().pacer = Some(Pacer::new(cap));
     }
 
     /// Returns the numbers of writes and of syncs so far.
@@ -181,9 +174,6 @@ fn errno(error: &io::Error) -> Reply {
 
 impl State {
     fn answer(&mut self, request: &Request<'_>) -> Option<Reply> {
-        if let (Some(pacer), Opcode::Read | Opcode::Write) = (&mut self.pacer, request.opcode) {
-            std::thread::sleep(pacer.charge(request.size() as u32, Instant::now()));
-        }
         let answered = match request.opcode {
             Opcode::Forget => return None,
             Opcode::Init => Ok(Reply::init()),
@@ -305,15 +295,11 @@ impl State {
     fn write(&mut self, request: &Request<'_>) -> io::Result<Reply> {
         self.writes += 1;
         let (offset, data) = (request.offset(), request.data());
-        let is_volatile = self.pacer.is_none();
         let backing = self.backing(request.node)?;
-        if is_volatile {
-            let mut before = vec![0; data.len()];
-            let there =
-                backing.file.metadata()?.len().saturating_sub(offset).min(data.len() as u64);
-            backing.file.read_exact_at(&mut before[..there as usize], offset)?;
-            backing.undo_log.push((offset, before));
-        }
+        let mut before = vec![0; data.len()];
+        let there = backing.file.metadata()?.len().saturating_sub(offset).min(data.len() as u64);
+        backing.file.read_exact_at(&mut before[..there as usize], offset)?;
+        backing.undo_log.push((offset, before));
         backing.file.write_all_at(data, offset)?;
         Ok(Reply::written(data.len()))
     }

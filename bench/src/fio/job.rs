@@ -16,12 +16,23 @@ pub(crate) struct Job {
     pub(crate) extra: &'static [&'static str],
     /// Whether to record per-second rates, which needs a single connection.
     pub(crate) by_second: bool,
+    /// Whether `compare` replaces the volume's snapshot before each round.
+    pub(crate) after_snapshot: bool,
 }
 
 impl Job {
     /// A job with requests of 4 KiB.
     pub(crate) const fn small(rw: &'static str, depth: u32) -> Self {
-        Self { rw, block_kib: 4, depth, connections: 1, volumes: 1, extra: &[], by_second: false }
+        Self {
+            rw,
+            block_kib: 4,
+            depth,
+            connections: 1,
+            volumes: 1,
+            extra: &[],
+            by_second: false,
+            after_snapshot: false,
+        }
     }
 
     /// A job with requests of 1 MiB.
@@ -35,7 +46,7 @@ impl Job {
 }
 
 /// The jobs that `--jobs` selects from, ordered by their number of volumes.
-const STANDARD: [(&str, Job); 12] = [
+const STANDARD: [(&str, Job); 14] = [
     ("4k-randwrite-qd1", Job::small("randwrite", 1)),
     ("4k-randwrite-qd32", Job::small("randwrite", 32)),
     ("4k-randwrite-qd128", Job::small("randwrite", 128)),
@@ -43,15 +54,17 @@ const STANDARD: [(&str, Job); 12] = [
     ("4k-randread-qd1", Job::small("randread", 1)),
     ("4k-randread-qd32", Job::small("randread", 32)),
     ("4k-randrw70-qd32", Job { extra: &["--rwmixread=70"], ..Job::small("randrw", 32) }),
+    ("16k-randwrite-qd32", Job { block_kib: 16, ..Job::small("randwrite", 32) }),
     ("64k-randwrite-qd16", Job { block_kib: 64, ..Job::small("randwrite", 16) }),
     ("1m-write-qd8", Job::large("write")),
     ("1m-read-qd8", Job::large("read")),
     ("4k-randwrite-qd32-4conn", Job { connections: 4, ..Job::small("randwrite", 8) }),
+    ("snapshot-4k-randwrite-qd32", Job { after_snapshot: true, ..Job::small("randwrite", 32) }),
     ("4k-randwrite-qd8-8vol", Job { volumes: 8, ..Job::small("randwrite", 8) }),
 ];
 
 /// Selects standard jobs by name or prefix. Without names, it returns all jobs, or for a smoke run
-/// one for each of their options.
+/// one for each of their options. Few servers have snapshots, so a job that needs one must be named.
 pub(crate) fn select(wanted: &[String], smoke: bool) -> Result<Vec<(&'static str, Job)>> {
     let names = STANDARD.map(|(name, _)| name);
     // An exact name selects only that job, even if it is a prefix of others.
@@ -64,7 +77,7 @@ pub(crate) fn select(wanted: &[String], smoke: bool) -> Result<Vec<(&'static str
         [] if smoke => {
             !job.extra.is_empty() || job.connections > 1 || job.volumes > 1 || job.rw == "read"
         }
-        [] => true,
+        [] => !job.after_snapshot,
         _ => wanted.iter().any(|word| selects(word, name)),
     };
     Ok(STANDARD.into_iter().filter(is_wanted).collect())

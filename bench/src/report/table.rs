@@ -38,6 +38,13 @@ impl Table {
         self.record_at(row, column, value, busy_percent);
     }
 
+    /// Sets how busy the CPUs were for the next figures, whose loads did not just end.
+    pub(crate) fn set_busy(&mut self, percent: f64) {
+        if let Some(meter) = &mut self.meter {
+            meter.set(percent);
+        }
+    }
+
     fn record_at(&mut self, row: &str, column: &str, value: f64, busy_percent: f64) {
         let busy_percent = Vec::from_iter(busy_percent.is_finite().then(|| busy_percent.round()));
         match self.cells.iter_mut().find(|cell| cell.row == row && cell.column == column) {

@@ -16,7 +16,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     name: "compare",
     about: "Run the same fio jobs on several servers; ratios are to the floor, or else to the first",
     options: "seconds=10 area=4GiB peers=holdfast-x3,floor,raw,qemu-nbd,quorum,ceph running jobs logged \
-              seconds_max also_single no_install no_syscalls node_args",
+              snapshot_command seconds_max also_single no_install no_syscalls node_args",
     run,
 };
 
@@ -58,12 +58,16 @@ fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
     }
     kinds.sort_by_key(|kind| *kind != Kind::Floor);
     results.uncounted = if options.no_syscalls { None } else { PERF.ensure(install).err() };
-    let space = |kind: Kind| kind.space_bytes(options.area.0, log_bytes(&options.node_args));
+    let copies = 1 + u64::from(jobs.iter().any(|(_, job)| job.after_snapshot));
+    let space =
+        |kind: Kind| kind.space_bytes(copies * options.area.0, log_bytes(&options.node_args));
     let groups = divide(&kinds, space, usable_bytes(dir)?)?;
     if kinds.contains(&Kind::HoldfastOther) {
         let version = tools::succeed(&mut command!(other_program()?, "--version"))?;
         table.notes.push(format!("{} is {}.", Kind::HoldfastOther.id(), version.trim()));
     }
+    // A snapshot would slow the later rounds of other jobs down.
+    let volumes = |job: Job| (job.volumes, job.after_snapshot);
     // The running peers need no space here, and join the first group, to which the ratios refer.
     let mut running = &options.running[..];
     for group in &groups {
@@ -71,7 +75,7 @@ fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
             let ids: Vec<_> = group.iter().map(|kind| kind.id()).collect();
             table.notes.push(format!("These ran apart from the others: {}.", ids.join(", ")));
         }
-        for jobs in jobs.chunk_by(|a, b| a.1.volumes == b.1.volumes) {
+        for jobs in jobs.chunk_by(|a, b| volumes(a.1) == volumes(b.1)) {
             results.measure(options, dir, group, running, jobs);
         }
         running = &[];
@@ -83,9 +87,7 @@ fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
             for round in 0..options.rounds {
                 let all = columns.iter().map(|id| results.rounds.get(&(*name, id.clone(), round)));
                 let busy = all.clone().flatten().map(|(fio, _)| fio.busy_percent);
-                if let Some(meter) = &mut table.meter {
-                    meter.set(busy.fold(f64::NAN, f64::max));
-                }
+                table.set_busy(busy.fold(f64::NAN, f64::max));
                 let values = all.map(|it| it.map_or(f64::NAN, |(fio, used)| metric(fio, used)));
                 table.compare(&format!("{name}, {unit}"), &columns, &values.collect::<Vec<_>>());
             }
@@ -127,7 +129,11 @@ impl Results {
             for &(name, job) in jobs {
                 for subject in &subjects {
                     let step = format!("round {}, {name}, {}", round + 1, subject.name);
-                    match subject.measure(job, length(options, job)) {
+                    let ready = match job.after_snapshot {
+                        true => subject.replace_snapshot(options.snapshot_command.as_deref()),
+                        false => Ok(()),
+                    };
+                    match ready.and_then(|()| subject.measure(job, length(options, job))) {
                         Ok(measured) => {
                             eprintln!("{step}: {:.0} IOPS", measured.0.iops());
                             self.rounds.insert((name, subject.name.clone(), round), measured);

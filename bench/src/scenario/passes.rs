@@ -30,16 +30,21 @@ pub(super) fn iops(
     bytes_min: u64,
     begin: impl FnOnce() -> Result<()>,
 ) -> Result<f64> {
-    let writes = || nodes.call(nodes.api.volume(VOLUME)).map(|it| it.counters.writes);
-    let (before, began) = (writes()?, Instant::now());
+    let (before, began) = (nodes.writes(VOLUME)?, Instant::now());
     begin()?;
     loop {
         end_of_pass(nodes)?;
-        let count = writes()?.saturating_sub(before);
+        let count = nodes.writes(VOLUME)?.saturating_sub(before);
         if count * 4096 >= bytes_min {
             return Ok(count as f64 / began.elapsed().as_secs_f64());
         }
     }
+}
+
+/// Waits for `length`, and then for the end of a pass.
+pub(super) fn end_of_pass_after(nodes: &Nodes, length: Duration) -> Result<()> {
+    std::thread::sleep(length);
+    end_of_pass(nodes)
 }
 
 fn end_of_pass(nodes: &Nodes) -> Result<()> {

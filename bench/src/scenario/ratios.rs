@@ -35,6 +35,9 @@ fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
     }
     let columns: Vec<_> = peers.iter().map(|kind| kind.id()).collect();
     let jobs = job::select(&options.jobs, options.smoke)?;
+    if let Some((name, _)) = jobs.iter().find(|(_, job)| job.after_snapshot) {
+        return Err(Error::Tool(format!("ratios takes no snapshots; run {name} with compare")));
+    }
     for jobs in jobs.chunk_by(|a, b| a.1.volumes == b.1.volumes) {
         let start = |kind| Subject::start(kind, dir, jobs[0].1.volumes, area.0, node_args);
         let subjects = peers.iter().copied().map(start).collect::<Result<Vec<_>>>()?;

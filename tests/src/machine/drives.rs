@@ -1,6 +1,7 @@
 //! Simulated drives: capped ones, and one that is as fast as memory.
 
-use crate::{Error, Result, cleanup::Cleanup, loop_device::LoopDevice, power_cut_fs::PowerCutFs};
+use super::capped_file::CappedFile;
+use crate::{Error, Result, loop_device::LoopDevice};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -25,27 +26,28 @@ impl Cap {
     pub const CLOUD: Self = Self { iops: 3000, bytes_per_s: 125_000_000 };
 }
 
-/// Holds a sequence of requests to a [`Cap`].
+/// Holds a sequence of requests to a [`Cap`], and adds a fixed latency to each.
 #[derive(Debug)]
-pub(crate) struct Pacer {
+pub(super) struct Pacer {
     cap: Cap,
+    latency: Duration,
     /// The times up to which the allowances of requests and of bytes are spent.
     spent: [Instant; 2],
 }
 
 impl Pacer {
-    pub(crate) fn new(cap: Cap) -> Self {
-        Self { cap, spent: [Instant::now(); 2] }
+    pub(super) fn new(cap: Cap, latency: Duration) -> Self {
+        Self { cap, latency, spent: [Instant::now(); 2] }
     }
 
-    /// Charges a request, and returns the time that it has to wait.
-    pub(crate) fn charge(&mut self, bytes: u32, now: Instant) -> Duration {
+    /// Charges a request, and returns the time at which it completes.
+    pub(super) fn admit(&mut self, bytes: u32, now: Instant) -> Instant {
         let costs =
             [(bytes.div_ceil(REQUEST_BYTES_MAX), self.cap.iops), (bytes, self.cap.bytes_per_s)];
         for (spent, (amount, rate)) in self.spent.iter_mut().zip(costs) {
             *spent = (*spent).max(now) + Duration::from_secs(amount.into()) / rate;
         }
-        self.spent[0].max(self.spent[1]).saturating_duration_since(now + BURST)
+        now + self.spent[0].max(self.spent[1]).saturating_duration_since(now + BURST) + self.latency
     }
 }
 
@@ -55,29 +57,25 @@ pub(super) fn ssd(file: &Path, bytes: u64) -> Result<LoopDevice> {
     device.set_queue("rotational", "0").map(|()| device)
 }
 
-/// A device whose reads and writes share one cap, as on a cloud disk. A cgroup caps them
-/// separately, and may miss the writeback of a file system.
+/// A write-through device in memory that has a latency, and whose reads and writes share one cap, as
+/// on a cloud disk. A cgroup caps them separately, and may miss the writeback of a file system.
 #[derive(Debug)]
 pub struct SharedCapDrive {
     /// The block device.
     pub device: LoopDevice,
-    _file_system: PowerCutFs,
-    _cleanup: Cleanup,
+    _file: CappedFile,
 }
 
 impl SharedCapDrive {
-    /// Creates a device of `bytes`, with its files in `dir`.
+    /// Creates a sparse device of `bytes`, whose file is mounted at the new path `file`.
     ///
     /// # Errors
-    /// Without root, FUSE or loop devices.
-    pub fn new(dir: &Path, name: &str, bytes: u64, cap: Cap) -> Result<Self> {
-        let file_system = PowerCutFs::new(dir, name)?;
-        let cleanup = Cleanup::new(&[file_system.path()])?;
-        cleanup.defer(r#"umount --lazy "$1" 2>/dev/null"#)?;
-        file_system.act_as_capped_disk(cap);
-        let device = ssd(&file_system.path().join("drive"), bytes)?;
+    /// Without root, FUSE, `/dev/shm` or loop devices.
+    pub fn new(file: &Path, bytes: u64, cap: Cap, latency: Duration) -> Result<Self> {
+        let capped = CappedFile::new(file, cap, latency)?;
+        let device = ssd(file, bytes)?;
         device.set_queue("write_cache", "write through")?;
-        Ok(Self { device, _file_system: file_system, _cleanup: cleanup })
+        Ok(Self { device, _file: capped })
     }
 }
 
@@ -111,9 +109,25 @@ mod tests {
     #[test]
     fn the_tighter_limit_sets_the_pace() {
         for (count, bytes) in [(500, 4096), (50, 1_000_000)] {
-            let (mut pacer, now) = (Pacer::new(Cap::SLOW), Instant::now());
-            let longest = (0..count).map(|_| pacer.charge(bytes, now)).max();
+            let (mut pacer, now) = (Pacer::new(Cap::SLOW, Duration::ZERO), Instant::now());
+            let longest = (0..count).map(|_| pacer.admit(bytes, now) - now).max();
             assert_eq!(longest, Some(Duration::from_secs(1) - BURST));
+        }
+    }
+
+    #[test]
+    fn the_latency_limits_a_short_queue_and_the_cap_a_long_one() {
+        for (depth, expected) in [(1, 1000), (2, 2000), (16, 3000)] {
+            let mut pacer = Pacer::new(Cap::CLOUD, Duration::from_millis(1));
+            let began = Instant::now();
+            let mut due = std::collections::VecDeque::from(vec![began; depth]);
+            let completions = std::iter::from_fn(|| {
+                let now = due.pop_front()?;
+                due.push_back(pacer.admit(4096, now));
+                Some((now - began).as_secs())
+            });
+            let in_second = completions.take_while(|it| *it < 2).filter(|it| *it == 1).count();
+            assert_eq!(in_second, expected, "at depth {depth}");
         }
     }
 }

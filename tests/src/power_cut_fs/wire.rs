@@ -4,7 +4,7 @@
 /// The largest payload of a write.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// The largest request, including its header, fields and payload.
-pub(super) const REQUEST_BYTES_MAX: usize = WRITE_BYTES_MAX as usize + 4096;
+pub(crate) const REQUEST_BYTES_MAX: usize = WRITE_BYTES_MAX as usize + 4096;
 
 /// Bytes of `fuse_in_header`.
 const HEADER_BYTES: usize = 40;
@@ -20,7 +20,7 @@ const DIRECTORY: u32 = 0o040_755;
 const REGULAR: u32 = 0o100_600;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Opcode {
+pub(crate) enum Opcode {
     Lookup,
     Forget,
     GetAttr,
@@ -42,10 +42,10 @@ pub(super) enum Opcode {
     Other,
 }
 
-pub(super) struct Request<'a> {
-    pub(super) opcode: Opcode,
-    pub(super) unique: u64,
-    pub(super) node: u64,
+pub(crate) struct Request<'a> {
+    pub(crate) opcode: Opcode,
+    pub(crate) unique: u64,
+    pub(crate) node: u64,
     body: &'a [u8],
 }
 
@@ -58,7 +58,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 impl<'a> Request<'a> {
-    pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let body = bytes.get(HEADER_BYTES..)?;
         let opcode = match u32_at(bytes, 4) {
             1 => Opcode::Lookup,
@@ -85,39 +85,39 @@ impl<'a> Request<'a> {
     }
 
     /// The name that begins at `at`.
-    pub(super) fn name(&self, at: usize) -> String {
+    pub(crate) fn name(&self, at: usize) -> String {
         let rest = self.body.get(at..).unwrap_or_default();
         let name = rest.split(|byte| *byte == 0).next().unwrap_or_default();
         String::from_utf8_lossy(name).into_owned()
     }
 
     /// Returns the offset of a read, a write or a directory listing.
-    pub(super) fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         u64_at(self.body, 8)
     }
 
     /// The length of a read or a write.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         u32_at(self.body, 16) as usize
     }
 
     /// Returns the payload of a write.
-    pub(super) fn data(&self) -> &'a [u8] {
+    pub(crate) fn data(&self) -> &'a [u8] {
         self.body.get(WRITE_FIELDS..).unwrap_or_default()
     }
 
     /// Returns the new file size, if this `setattr` request changes it.
-    pub(super) fn new_len(&self) -> Option<u64> {
+    pub(crate) fn new_len(&self) -> Option<u64> {
         (u32_at(self.body, 0) & SETS_SIZE != 0).then(|| u64_at(self.body, 16))
     }
 
     /// Offset, length and mode of an allocation.
-    pub(super) fn allocation(&self) -> (u64, u64, u32) {
+    pub(crate) fn allocation(&self) -> (u64, u64, u32) {
         (u64_at(self.body, 8), u64_at(self.body, 16), u32_at(self.body, 24))
     }
 }
 
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Done,
     Bytes(Vec<u8>),
     /// An `errno` number.
@@ -125,7 +125,7 @@ pub(super) enum Reply {
 }
 
 impl Reply {
-    pub(super) fn encode(self, unique: u64) -> Vec<u8> {
+    pub(crate) fn encode(self, unique: u64) -> Vec<u8> {
         let (error, body) = match self {
             Reply::Done => (0, Vec::new()),
             Reply::Bytes(body) => (0, body),
@@ -140,7 +140,7 @@ impl Reply {
     }
 
     /// Encodes the `fuse_init_out` reply.
-    pub(super) fn init() -> Self {
+    pub(crate) fn init() -> Self {
         let mut out = [0; 64];
         put(&mut out, 0, &7u32.to_ne_bytes());
         put(&mut out, 4, &31u32.to_ne_bytes());
@@ -154,14 +154,14 @@ impl Reply {
     }
 
     /// Encodes the `fuse_attr_out` reply, with a zero timeout so that the kernel caches nothing.
-    pub(super) fn attr(node: u64, len: Option<u64>) -> Self {
+    pub(crate) fn attr(node: u64, len: Option<u64>) -> Self {
         let mut out = vec![0; 16];
         out.extend(attributes(node, len));
         Reply::Bytes(out)
     }
 
     /// Encodes the `fuse_entry_out` reply.
-    pub(super) fn entry(node: u64, len: Option<u64>) -> Self {
+    pub(crate) fn entry(node: u64, len: Option<u64>) -> Self {
         let mut out = vec![0; 40];
         put(&mut out, 0, &node.to_ne_bytes());
         out.extend(attributes(node, len));
@@ -169,12 +169,12 @@ impl Reply {
     }
 
     /// Encodes the `fuse_open_out` reply.
-    pub(super) fn opened() -> Self {
+    pub(crate) fn opened() -> Self {
         Reply::Bytes(vec![0; 16])
     }
 
     /// Encodes the reply to a create request, which describes an empty, open file.
-    pub(super) fn created(node: u64) -> Self {
+    pub(crate) fn created(node: u64) -> Self {
         match Self::entry(node, Some(0)) {
             Reply::Bytes(mut out) => {
                 out.extend([0; 16]);
@@ -185,14 +185,14 @@ impl Reply {
     }
 
     /// Encodes the `fuse_write_out` reply.
-    pub(super) fn written(bytes: usize) -> Self {
+    pub(crate) fn written(bytes: usize) -> Self {
         let mut out = vec![0; 8];
         put(&mut out, 0, &(bytes as u32).to_ne_bytes());
         Reply::Bytes(out)
     }
 
     /// `fuse_statfs_out`: 64 GiB, all free.
-    pub(super) fn stat_fs() -> Self {
+    pub(crate) fn stat_fs() -> Self {
         let mut out = vec![0; 80];
         for at in (0..40).step_by(8) {
             put(&mut out, at, &(16u64 << 20).to_ne_bytes());
@@ -204,7 +204,7 @@ impl Reply {
     }
 
     /// Encodes a `fuse_dirent` for each name from index `from` on.
-    pub(super) fn names(names: &[String], from: u64) -> Self {
+    pub(crate) fn names(names: &[String], from: u64) -> Self {
         let mut out = Vec::new();
         for (at, name) in names.iter().enumerate().skip(from as usize) {
             out.extend(u64::MAX.to_ne_bytes());
