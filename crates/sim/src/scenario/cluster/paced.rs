@@ -47,8 +47,9 @@ const DOWN_NS: [Range<u64>; 2] = [100 * MS..2 * SECOND, 6 * SECOND..9 * SECOND];
 /// Beside crashes, the writers keep this percentage of their rate in each window.
 const CRASH_KEPT_PERCENT: u64 = 33;
 const WINDOW_NS: u64 = 10 * SECOND;
-/// After the last crash, the follower is a voter again within this many windows.
-const RETURN_WINDOWS: usize = 15;
+/// After the last crash, the follower is a voter again within this many windows. With half of the
+/// slowest disk, a source needs two minutes to copy all slots, and the backlog then takes longer.
+const RETURN_WINDOWS: usize = 40;
 
 /// Returns the plan of a run.
 #[must_use]
