@@ -60,12 +60,14 @@ pub fn detach(volume: &str, force: bool) -> Result<Option<ListedDevice>, Error> 
 }
 
 /// Removes a device that was created for a mount which has been refused. Returns `None`, and keeps the
-/// device, if something else has mounted it meanwhile.
+/// device, if another command has mounted it meanwhile, or is doing so.
 ///
 /// # Errors
 /// The same as for [`detach`].
 pub fn withdraw(volume: &str) -> Result<Option<ListedDevice>, Error> {
-    let is_unused = registry::find(volume).is_some_and(|device| device.mounted.is_empty());
+    let alone = Lock::unused(volume).map_err(Error::system("lock the device"))?;
+    let is_unused =
+        alone.is_some() && registry::find(volume).is_some_and(|it| it.mounted.is_empty());
     // No data is unwritten, and a probe by udev must not prevent the removal.
     if is_unused { detach(volume, true) } else { Ok(None) }
 }

@@ -4,6 +4,7 @@ use crate::{
     Error, ListedDevice, atomic_pages,
     contents::{self, Contents},
     mkfs,
+    pin::Pin,
     program::run,
     registry, superblock,
 };
@@ -90,6 +91,7 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
             return Err(Error::Taken { dir, other: there.what });
         }
     }
+    let _pin = Pin::of(device)?;
     let found = file_system(device, mount.read_only).await?;
     check_pages(found.is_none())?;
     // The refusals come before this first change.

@@ -35,6 +35,7 @@ mod mkfs;
 mod netlink;
 mod nvme;
 mod overdue;
+mod pin;
 mod program;
 mod registry;
 mod sequential;

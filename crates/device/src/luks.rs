@@ -3,6 +3,7 @@
 use crate::{
     DeviceKind, DeviceRecord, Error, ListedDevice,
     contents::{self, Contents},
+    pin::Pin,
     program::{feed, run},
     registry, udev,
 };
@@ -57,6 +58,7 @@ pub async fn unlock(
         return Ok(device);
     }
     let DeviceRecord { device: path, order, .. } = &device.record;
+    let _pin = Pin::of(&device)?;
     match contents::of(&device).await? {
         Contents::Nothing if !read_only => {
             let mut format = cryptsetup("luksFormat");

@@ -256,6 +256,18 @@ impl Lock {
         Self::try_take(open(volume, "trim")?)
     }
 
+    /// Takes the lock that commands share while they prepare or mount a device.
+    pub(crate) fn usage(volume: &str) -> io::Result<Self> {
+        let file = open(volume, "use")?;
+        flock(&file, FlockOperation::LockShared)?;
+        Ok(Self(file))
+    }
+
+    /// Takes that lock alone, or returns `None` if a command holds it.
+    pub(crate) fn unused(volume: &str) -> io::Result<Option<Self>> {
+        Self::try_take(open(volume, "use")?)
+    }
+
     fn try_take(file: File) -> io::Result<Option<Self>> {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Some(Self(file))),

@@ -127,6 +127,11 @@ fn a_refused_mount_changes_nothing() {
         }
         cluster.run_at(0, &format!("volume attach {name}"));
         refuse(&[], "data=journal");
+        cluster.run_at(0, &format!("volume attach {name} --read-only"));
+        let words = [&["device", "attach", &name], &atomic[..]].concat();
+        cluster.cli(0, &words).unwrap_err();
+        let attached = &cluster.show_at(0, &format!("volume show {name}"))["attached"];
+        assert_eq!(attached["read_only"], true, "the refusal has changed the mode");
         let ordered = [&atomic[..], &["--mount-options", "data=ordered"]].concat();
         Device::attach(cluster, 0, &name, &ordered).unwrap().detach().unwrap();
     });

@@ -6,7 +6,7 @@ use holdfast_tests::device::Device;
 use holdfast_tests::{command, processes, tools};
 use std::fs::File;
 use std::io::{Seek, SeekFrom};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -108,4 +108,30 @@ fn an_unprivileged_user_is_told_that_devices_need_root() {
     command.stdin(std::fs::File::open(binary().unwrap()).unwrap()).uid(65534);
     let output = tools::run(command.args(["device", "attach", "db"])).unwrap();
     output.exits(1, "a block device needs root");
+}
+
+/// The wrapper detaches the device where `mkfs` would format it, and notes whose device it is then.
+#[test]
+fn a_device_keeps_its_number_while_it_is_formatted() {
+    on_nodes(|cluster| {
+        let (name, dir) = (volume(cluster, "pinned", "16MiB"), cluster.root());
+        let (wrapper, owner, mount) = (dir.join("mkfs.ext4"), dir.join("owner"), dir.join("mount"));
+        let words =
+            ["device", "attach", &name, "--kind", "fuse", "--mount", mount.to_str().unwrap()];
+        let mut attach = cluster.cli_command(0, &words).unwrap();
+        let script = format!(
+            "#!/bin/sh\nfor device; do :; done\n\
+             timeout 2 '{}' device detach {name}\n\
+             cat /sys/block/${{device##*/}}/loop/backing_file >'{}'\nexit 1\n",
+            attach.get_program().display(),
+            owner.display()
+        );
+        std::fs::write(&wrapper, script).unwrap();
+        std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)).unwrap();
+        attach.env("PATH", format!("{}:{}", dir.display(), std::env::var("PATH").unwrap()));
+        tools::succeed(&mut attach).unwrap_err();
+        cluster.try_cli(0, &["device", "detach", &name, "--force"]).unwrap();
+        let owner = std::fs::read_to_string(owner).unwrap();
+        assert!(owner.contains(&name), "mkfs would have formatted {owner:?}");
+    });
 }

@@ -12,7 +12,7 @@ use crate::{
 };
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{AttachVolume, ErrorCode, Expect, Reason, Status, VolumeStatus},
+    types::{AttachVolume, Attachment, ErrorCode, Expect, Reason, Status, VolumeStatus},
 };
 use holdfast_device::{
     DeviceSpec, Error, Fs, LinkState, ListedDevice, Mount, attach, detach, find, list, now,
@@ -167,9 +167,8 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
         if let Err(refusal @ Error::TearsPages { .. }) = &mounted
             && !had_device
         {
-            let was_attached =
-                status.volumes.iter().any(|it| it.name == name && it.attached.is_some());
-            undo_attach(name, was_attached, &args.api.token)
+            let before = status.volumes.iter().find(|it| it.name == name);
+            undo_attach(&client, args, before.and_then(|it| it.attached.as_ref()))
                 .await
                 .map_err(|left| AttachFailure::Fatal(format!("{refusal}; {left}").into()))?;
         }
@@ -178,13 +177,27 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
     Ok(find(name).unwrap_or(device))
 }
 
-/// Removes the device of a refused mount, and ends the attachment unless the volume had one before.
-async fn undo_attach(name: &str, was_attached: bool, token: &TokenArg) -> Result<(), Failure> {
-    match withdraw(name)? {
-        Some(gone) if !was_attached || gone.record.order.reader.is_some() => {
-            release_attachment(&gone, token).await
+/// Removes the device of a refused mount, and returns the volume to its attachment from `before`.
+async fn undo_attach(
+    client: &Client,
+    args: &DeviceAttachArgs,
+    before: Option<&Attachment>,
+) -> Result<(), Failure> {
+    let (name, token) = (args.name.as_str(), &args.api.token);
+    let Some(gone) = withdraw(name)? else { return Ok(()) };
+    let order = &gone.record.order;
+    match (before, &order.reader) {
+        (Some(before), Some(node)) if before.readers.contains_key(node) => Ok(()),
+        (Some(before), None) if before.read_only == args.read_only => Ok(()),
+        (Some(before), None) => {
+            release_attachment(&gone, token).await?;
+            let free =
+                Expect { if_id: Some(order.volume_id.clone()), if_free: true, ..Expect::default() };
+            let attach = AttachVolume { node: None, read_only: before.read_only };
+            client.expecting(free).attach_volume(name, &attach).await?;
+            Ok(())
         }
-        _ => Ok(()),
+        _ => release_attachment(&gone, token).await,
     }
 }
 
