@@ -50,9 +50,9 @@ pub struct DriveReport {
     pub paced_percent: u32,
     /// The number of volumes that use the drive.
     pub volumes: u32,
-    /// What the drive has delivered in the last seconds.
+    /// What the drive has delivered in the last seconds, without the reads that found no queue.
     pub recent: Throughput,
-    /// The most that it has delivered in the last minutes.
+    /// The most that it has written in the last minutes.
     pub peak: Throughput,
 }
 

@@ -5,6 +5,7 @@
 use crate::disk_store::{
     DiskStore, Event,
     apply::carry_forward::CarryStall,
+    scheduler::meter::Direction,
     state::{
         apply_phase::ApplyPhase,
         control_op::{ControlKind, ControlOp},
@@ -25,7 +26,12 @@ impl DiskStore {
     /// Handles a completed disk operation.
     pub fn complete(&mut self, mut completion: Completion) {
         let bytes = bytes_moved(&completion);
-        self.scheduler.meter.completed(bytes, Self::ends_read(&completion));
+        let direction = match completion.result {
+            Ok(OpResult::Read(_)) if Self::ends_read(&completion) => Direction::ClientRead,
+            Ok(OpResult::Read(_)) => Direction::OtherRead,
+            _ => Direction::Write,
+        };
+        self.scheduler.meter.completed(bytes, direction);
         if completion.result.is_err() || self.health.full.holds() {
             let (has_failed, now_ms) = (self.health.has_failed(), self.clock.now_ms());
             match self.health.full.hold_unwritten(completion, has_failed, now_ms) {

@@ -53,7 +53,8 @@ impl DiskStore {
             let operations = in_flight();
             let reads = self.readers.reads.waiting_for_disk(operations);
             let is_paced = self.journal.wal_queue.wait.is_some();
-            self.scheduler.meter.sample(now_ms, Queue { operations, reads, is_paced });
+            let transfers = self.peers.copies.in_flight().min(operations);
+            self.scheduler.meter.sample(now_ms, Queue { operations, reads, transfers, is_paced });
         }
     }
 

@@ -82,6 +82,10 @@ impl Copies {
         Self { tasks: Slab::default(), queue, in_flight: 0, depth: 0, delayed, slots_bytes_max }
     }
 
+    pub(crate) fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.tasks.is_empty()
     }

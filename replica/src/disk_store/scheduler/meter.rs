@@ -3,6 +3,10 @@
 //! The drive counts as *busy* only while operations remain in flight after its completions were
 //! collected. A thread that lacks CPU time finds them all complete, so it does not make the drive
 //! look slow.
+//!
+//! Engines compare one drive's recent rate with the peaks of the others. A drive may limit reads and
+//! writes separately, so a peak covers no reads. The recent rate covers them as far as they queue, and
+//! thus explain a lack of writes.
 
 use holdfast_wire::{BYTES_PER_REQUEST, DriveReport, Throughput};
 
@@ -68,8 +72,19 @@ pub(crate) struct Queue {
     pub(crate) operations: usize,
     /// The disk reads for clients that are in flight or wait for their turn.
     pub(crate) reads: usize,
+    /// The reads for catch-ups and scrubs that are in flight.
+    pub(crate) transfers: usize,
     /// Whether records wait for an apply pass.
     pub(crate) is_paced: bool,
+}
+
+/// What an operation has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    ClientRead,
+    OtherRead,
+    /// A write, a sync or a discard.
+    Write,
 }
 
 /// The progress of one kind of operation.
@@ -97,12 +112,16 @@ pub(crate) struct DriveMeter {
     queue: Queue,
     /// The operations and bytes since the last tick.
     completed: (u64, u64),
+    /// The part of those that were no reads.
+    written: (u64, u64),
     completed_reads: u64,
     /// The time since the last tick, and its part in which records were paced.
     elapsed_ms: u64,
     paced_ms: u64,
     all: Lane,
     reads: Lane,
+    /// The recent time in which reads of clients or transfers were in flight.
+    reading_ms: f64,
     /// The reads that were queued at some time and have not completed, and how long ago that was. A
     /// rate from before an overload would understate this wait.
     watched: (usize, u64),
@@ -110,6 +129,7 @@ pub(crate) struct DriveMeter {
     recent: Work,
     recent_reads: f64,
     lasting: Work,
+    lasting_writes: Work,
     lasting_paced_ms: f64,
     peaks: [Throughput; 2],
     peak_since_ms: u64,
@@ -121,18 +141,24 @@ pub(super) struct PartRates {
     /// The units of work in each millisecond.
     pub(super) units_per_ms: f64,
     pub(super) lasting: Throughput,
+    writes: Throughput,
 }
 
 impl PartRates {
     pub(super) fn plus(self, other: Self) -> Self {
         let lasting = combine(self.lasting, other.lasting, u64::saturating_add);
-        Self { units_per_ms: self.units_per_ms + other.units_per_ms, lasting }
+        let writes = combine(self.writes, other.writes, u64::saturating_add);
+        Self { units_per_ms: self.units_per_ms + other.units_per_ms, lasting, writes }
     }
 }
 
 impl DriveMeter {
     #[inline]
-    pub(crate) fn completed(&mut self, bytes: usize, is_read: bool) {
+    pub(crate) fn completed(&mut self, bytes: usize, direction: Direction) {
+        let is_read = direction == Direction::ClientRead;
+        if direction == Direction::Write {
+            self.written = (self.written.0 + 1, self.written.1 + bytes as u64);
+        }
         self.completed.0 += 1;
         self.completed.1 += bytes as u64;
         self.completed_reads += u64::from(is_read);
@@ -155,6 +181,7 @@ impl DriveMeter {
         self.paced_ms += if queue.is_paced { step_ms } else { 0 };
         self.all.sample(queue.operations > 0, step_ms);
         self.reads.sample(queue.reads > 0, step_ms);
+        self.reading_ms += if queue.reads + queue.transfers > 0 { step_ms as f64 } else { 0.0 };
         self.watched = match self.watched.0.min(queue.reads) {
             0 => (queue.reads, 0),
             left => (left, self.watched.1 + step_ms),
@@ -174,23 +201,42 @@ impl DriveMeter {
         self.recent.add(work);
         self.recent.age(DECAY);
         self.recent_reads += std::mem::take(&mut self.completed_reads) as f64;
-        for value in [&mut self.recent_reads, &mut self.all.busy_ms, &mut self.reads.busy_ms] {
+        for value in [
+            &mut self.recent_reads,
+            &mut self.all.busy_ms,
+            &mut self.reads.busy_ms,
+            &mut self.reading_ms,
+        ] {
             age(value, DECAY);
         }
-        self.lasting.add(work);
+        let (requests, bytes) = std::mem::take(&mut self.written);
+        let writes = Work { ms: work.ms, requests: requests as f64, bytes: bytes as f64 };
+        // With random arrivals, this is the part of the time in which a read waits behind another.
+        let queueing = (self.reading_ms / self.recent.ms.max(1.0)).min(1.0).powi(2);
+        self.lasting.add(Work {
+            ms: work.ms,
+            requests: writes.requests + (work.requests - writes.requests) * queueing,
+            bytes: writes.bytes + (work.bytes - writes.bytes) * queueing,
+        });
         self.lasting.age(SLOW_DECAY);
+        self.lasting_writes.add(writes);
+        self.lasting_writes.age(SLOW_DECAY);
         self.lasting_paced_ms += std::mem::take(&mut self.paced_ms) as f64;
         age(&mut self.lasting_paced_ms, SLOW_DECAY);
         if now_ms >= self.peak_since_ms + PEAK_MS {
             (self.peaks, self.peak_since_ms) = ([Throughput::default(), self.peaks[0]], now_ms);
         }
-        self.peaks[0] = combine(self.peaks[0], self.rates().plus(others).lasting, u64::max);
+        self.peaks[0] = combine(self.peaks[0], self.rates().plus(others).writes, u64::max);
         work
     }
 
     pub(super) fn rates(&self) -> PartRates {
         let units_per_ms = self.recent.units() / self.recent.ms.max(1.0);
-        PartRates { units_per_ms, lasting: self.lasting.throughput() }
+        PartRates {
+            units_per_ms,
+            lasting: self.lasting.throughput(),
+            writes: self.lasting_writes.throughput(),
+        }
     }
 
     /// Describes the drive, whose other parts have the rates `others`.

@@ -3,6 +3,7 @@
 use super::{
     DriveScheduler, PassActivity,
     background::{RATE_MIN, SLOWDOWN_MAX_PERCENT},
+    meter::{Direction, Queue},
 };
 use holdfast_types::StripeId;
 use holdfast_wire::ClientLoad;
@@ -172,6 +173,25 @@ fn paced_volumes_take_turns_by_weight_and_keep_their_own_order() {
     let mut records = [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1), (2, 2), (2, 3), (3, 0)].into();
     disk.order(&mut records, |(nth, _)| (volume(*nth), 8192));
     assert_eq!(records, [(1, 0), (2, 0), (3, 0), (2, 1), (1, 1), (2, 2), (2, 3), (1, 2)]);
+}
+
+/// The drive completes one write and nine reads in every 10 ms.
+#[test]
+fn reads_raise_no_peak_and_explain_few_writes_only_if_they_queue() {
+    for (reads, recent) in [(0, 90..=110), (4, 900..=1100)] {
+        let mut disk = DriveScheduler::default();
+        for now_ms in 1..=5000 {
+            let direction = if now_ms % 10 == 0 { Direction::Write } else { Direction::ClientRead };
+            disk.meter.completed(4096, direction);
+            disk.meter.sample(now_ms, Queue { operations: 4 + reads, reads, ..Queue::default() });
+            if now_ms % 100 == 0 {
+                disk.tick(now_ms, true, PassActivity::default());
+            }
+        }
+        let report = disk.meter.report(disk.others, 2);
+        assert!(recent.contains(&report.recent.requests_per_s), "{report:?}");
+        assert!((90..=110).contains(&report.peak.requests_per_s), "{report:?}");
+    }
 }
 
 #[test]
