@@ -66,8 +66,8 @@ struct PartActivity {
     rates: PartRates,
 }
 
-/// The loads on all parts of a drive (ADR 0099). A part locks them for a report or a tick, and never
-/// for a request.
+/// The loads on all parts of a drive (ADR 0099). A part locks them for a report, a tick or a step
+/// of paced records, and never for a single request.
 #[derive(Debug, Default)]
 pub(crate) struct DriveLoads {
     volumes: FairShares,
