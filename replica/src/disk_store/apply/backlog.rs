@@ -1,19 +1,17 @@
 //! Decides how much of the log the next apply pass covers, and how large a backlog writers may keep
-//! (ADR 0136). A large backlog merges more writes, so it is the rule. There are two exceptions.
+//! (ADR 0136).
 //!
-//! - A pass frees its part of the log only at its end. If a restart has left the log too full to pace
-//!   writers through a whole pass, passes are *steps* over its oldest part.
-//! - A backlog beyond the payload cache is read back. Under a sustained load of large writes that
+//! - A pass frees its part of the log only at its end, and a crash repeats it. A large backlog is
+//!   therefore applied in *steps*, each of which is a pass over the oldest part of the log.
+//! - A large backlog merges more writes, but is read back. Under a sustained load of large writes that
 //!   hardly merge, passes therefore keep it *in the cache*, for as long as that is faster.
 
 use crate::disk_store::{apply::throttle::UNPACED_BYTES_MAX, token::IoPurpose};
 use holdfast_types::BLOCK_BYTES;
 
-/// Passes become steps above this usage, which an uninterrupted load does not reach.
-const STEPS_FROM: f64 = 0.6;
-/// After a start or a step, passes remain steps above this usage.
-const STEPS_UNTIL: f64 = 0.48;
-/// A step covers this part of the free space. A crash at its end leaves the rest.
+/// A pass covers at most this part of the log. Smaller steps would merge fewer writes.
+const STEP_OF_LOG: f64 = 0.25;
+/// It also covers at most this part of the free space, so that a crash at its end leaves the rest.
 const STEP_OF_FREE: f64 = 0.5;
 
 /// Writes count as large from this mean number of blocks. Smaller ones are limited by requests, of
@@ -88,7 +86,6 @@ pub(crate) struct Backlog {
     mode: Mode,
     /// The limit on the charge that keeps the backlog in the cache.
     cached_limit: u64,
-    takes_steps: bool,
     cost: PassCost,
 }
 
@@ -97,7 +94,6 @@ impl Backlog {
         Self {
             mode: Mode::WriteBack { until_ms: 0 },
             cached_limit: cache_bytes.saturating_mul(LIMIT_PER_CACHE_BYTE),
-            takes_steps: true,
             cost: PassCost::default(),
         }
     }
@@ -111,13 +107,18 @@ impl Backlog {
     }
 
     /// Plans a pass that starts with this `usage` of the log, and this `charge`. Returns the fraction
-    /// of the log that it should cover, if it is a step.
+    /// of the backlog that it should cover, if it is a step.
     pub(super) fn begin_pass(&mut self, usage: f64, charge: u64) -> Option<f64> {
         if let Mode::Cached { limit, .. } = &mut self.mode {
             *limit = self.cached_limit.max(charge / 100 * SHRINKING_PERCENT);
         }
-        self.takes_steps = usage > if self.takes_steps { STEPS_UNTIL } else { STEPS_FROM };
-        self.takes_steps.then(|| (1.0 - usage).max(0.0) * STEP_OF_FREE / usage)
+        let step = STEP_OF_LOG.min((1.0 - usage).max(0.0) * STEP_OF_FREE);
+        (step < usage).then(|| step / usage)
+    }
+
+    /// Whether the backlog is on its way into the cache.
+    pub(super) fn is_shrinking(&self) -> bool {
+        matches!(self.mode, Mode::Cached { limit, .. } if limit > self.cached_limit)
     }
 
     pub(super) fn count_writes(&mut self, (writes, blocks): (u64, u64)) {
@@ -158,7 +159,7 @@ impl Backlog {
             return;
         }
         self.cost = PassCost::default();
-        let can_shrink = !self.takes_steps && self.cached_limit > UNPACED_BYTES_MAX;
+        let can_shrink = self.cached_limit > UNPACED_BYTES_MAX;
         self.mode = match self.mode {
             Mode::WriteBack { until_ms }
                 if now_ms >= until_ms

@@ -3,8 +3,8 @@
 //!
 //! The rate follows the *debt*: the fraction of the WAL that would be in use if each slot's space
 //! were freed as soon as it is applied. Actual usage rises during a pass and drops at its end, so a
-//! rate based on it would oscillate, whereas debt is steady under a steady load. A pass starts with
-//! all debt below its cut and ends with as much again above it, so debt must stay below one half.
+//! rate based on it would oscillate, whereas debt is steady under a steady load. A pass may start with
+//! all debt below its cut and end with as much again above it, so debt must stay below one half.
 //! If the pass cannot keep it there, `throttle` slows the writers down.
 //!
 //! On a disk that needs flushes, the pass and the WAL *alternate*: a group of apply writes follows

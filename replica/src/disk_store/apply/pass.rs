@@ -325,7 +325,7 @@ pub(crate) struct WalCutter<'a> {
 }
 
 impl WalCutter<'_> {
-    /// Begins a pass. It is a step if the log is very full, unless the caller `needs_whole_log`.
+    /// Begins a pass. It is a step if the backlog is large, unless the caller `needs_whole_log`.
     pub(crate) fn cut(&mut self, needs_whole_log: bool) {
         let (journal, pass) = (&mut *self.journal, &mut *self.apply_pass);
         let (head, settled) = (journal.head(), self.replicas.totals().settled);
@@ -336,16 +336,16 @@ impl WalCutter<'_> {
         let logged = head.start.position.since(pass.start.position).max(1) as f64;
         let fraction = pass.backlog.begin_pass(used.fraction_of(capacity), used.charge);
         let step = fraction
-            .filter(|it| *it < 1.0 && !needs_whole_log)
+            .filter(|_| !needs_whole_log)
             .and_then(|it| journal.cut_points.near(pass.start.position.plus((logged * it) as u64)));
         let cut = step.unwrap_or(head);
         let fraction = step.map(|it| it.start.position.since(pass.start.position) as f64 / logged);
         let below = LogUsage { charge: settled, ..used }.times(fraction.unwrap_or(1.0));
         (pass.below.ring_bytes, pass.below.charge) = (below.ring_bytes, below.charge);
-        let charge = pass.backlog.limit(capacity.charge);
+        let limit = LogUsage { charge: pass.backlog.limit(capacity.charge), ..capacity };
         pass.throttle = match step {
-            Some(_) => WriteThrottle::of_step(used, capacity, below),
-            None => WriteThrottle::new(used, LogUsage { charge, ..capacity }),
+            Some(_) => WriteThrottle::of_step(used, limit, below, pass.backlog.is_shrinking()),
+            None => WriteThrottle::new(used, limit),
         };
         if let Some(throttle) =
             pass.throttle.as_mut().filter(|_| self.shrinks_backlog && step.is_none())

@@ -37,6 +37,8 @@ const SHRINKING_DIVISORS: (u64, u64) = (3, 8);
 const STEP_ADMITS: (f64, f64) = (0.75, 0.95);
 /// The reserve of a step is what it admits divided by this.
 const STEP_RESERVE_DIVISOR: u64 = 16;
+/// Its reserve also has half of the space below this usage.
+const STEP_SPARE_PERCENT: u64 = 60;
 /// A WAL or a limit up to this size is not paced, because a whole pass is only a few steps.
 pub(super) const UNPACED_BYTES_MAX: u64 = 32 * STEP_BYTES;
 
@@ -87,14 +89,18 @@ impl Ration {
     }
 
     /// Returns the schedule of a step that frees `freed`. The fuller the log, the less of that it admits.
-    fn of_step(used: u64, capacity: u64, freed: u64) -> Self {
+    /// A step that `shrinks` the backlog treats the log as full.
+    fn of_step(used: u64, capacity: u64, freed: u64, shrinks: bool) -> Self {
         let free = capacity.saturating_sub(used);
-        let free_part = (2.0 * free as f64 / capacity as f64).min(1.0);
+        let usable = if shrinks { 0 } else { capacity };
+        let free_part = (2.0 * free.min(usable) as f64 / capacity as f64).min(1.0);
         let admits = STEP_ADMITS.0 + (STEP_ADMITS.1 - STEP_ADMITS.0) * free_part;
         let admitted = part(freed, admits).min(free);
         let lead = (admitted / 4).min(LEAD_BYTES);
         let reserve = (admitted - lead) / STEP_RESERVE_DIVISOR;
-        Self { start: used + lead, span: admitted - lead - reserve, reserve, drawn: 0 }
+        let start = (usable / 100 * UNPACED_PERCENT).max(used + lead);
+        let spare = (usable / 100 * STEP_SPARE_PERCENT).saturating_sub(start) / 2;
+        Self { start, span: admitted - lead - reserve, reserve: reserve + spare, drawn: 0 }
     }
 
     fn room(&self, used: u64, progress: f64) -> u64 {
@@ -135,17 +141,27 @@ impl WriteThrottle {
     }
 
     /// Like [`Self::new`], for a step that frees `freed`. Only the scarcer resource is rationed.
-    pub(super) fn of_step(used: LogUsage, capacity: LogUsage, freed: LogUsage) -> Option<Self> {
+    pub(super) fn of_step(
+        used: LogUsage,
+        capacity: LogUsage,
+        freed: LogUsage,
+        shrinks: bool,
+    ) -> Option<Self> {
         let all_of = |capacity| Ration { start: capacity, span: 0, reserve: 0, drawn: 0 };
         let lacks_charge =
             used.fraction_of(capacity) > LogUsage { charge: 0, ..used }.fraction_of(capacity);
         (capacity.ring_bytes.min(capacity.charge) > UNPACED_BYTES_MAX).then(|| match lacks_charge {
             true => {
-                let charge = Ration::of_step(used.charge, capacity.charge, freed.charge);
+                let charge = Ration::of_step(used.charge, capacity.charge, freed.charge, shrinks);
                 Self::with(all_of(capacity.ring_bytes), charge)
             }
             false => {
-                let ring = Ration::of_step(used.ring_bytes, capacity.ring_bytes, freed.ring_bytes);
+                let ring = Ration::of_step(
+                    used.ring_bytes,
+                    capacity.ring_bytes,
+                    freed.ring_bytes,
+                    shrinks,
+                );
                 Self::with(ring, all_of(capacity.charge))
             }
         })

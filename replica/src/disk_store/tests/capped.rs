@@ -23,6 +23,22 @@ fn a_crash_loop_keeps_most_of_the_write_rate() {
     }
 }
 
+/// The work that a crash would repeat is the part of the log below the cut of the running pass.
+#[test]
+fn a_restart_repeats_at_most_a_quarter_of_the_log() {
+    let mut store = CappedStore::new(1, CLOUD, 128, 4 * MIB);
+    for life_s in [14, 3, 9] {
+        let mut most = 0;
+        for _ in 0..life_s * 4 {
+            store.run(HEAVY, 0.25);
+            most = most.max(store.rig.disk_store.apply_pass.below().ring_bytes);
+        }
+        let log = store.rig.disk_store.journal.limits().ring_capacity;
+        assert!((1..=log / 4).contains(&most), "a pass covers {most} of {log} bytes");
+        store.restart();
+    }
+}
+
 #[test]
 fn more_load_does_not_lower_the_write_rate() {
     let rate = |depth| {

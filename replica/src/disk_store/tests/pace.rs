@@ -105,10 +105,13 @@ fn a_continuous_writer_keeps_a_steady_rate() {
         rig.turn_with_all_ended();
         count
     };
-    let rates: Vec<u64> = (0..30).map(|_| (0..100).map(|_| step()).sum()).collect();
-    let (least, most) = (rates[5..].iter().min().unwrap(), rates[5..].iter().max().unwrap());
-    let mean = rates[5..].iter().sum::<u64>() / rates[5..].len() as u64;
-    assert!(most * 10 < least * 12 && mean * 2 <= rates[0], "{rates:?}");
+    let counts: Vec<u64> = (0..3000).map(|_| step()).collect();
+    // A checkpoint leaves the device to the writer for ten steps, so every alignment is checked.
+    let rates: Vec<u64> = counts.windows(200).map(|window| window.iter().sum()).collect();
+    let (first, rates) = (rates[0], &rates[500..]);
+    let (least, most) = (rates.iter().min().unwrap(), rates.iter().max().unwrap());
+    let mean = rates.iter().sum::<u64>() / rates.len() as u64;
+    assert!(most * 10 < least * 12 && mean * 2 <= first, "{least} to {most}, after {first}");
 }
 
 #[test]
