@@ -83,6 +83,7 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
         true => atomic_pages::check(device, mount, is_empty),
         false => Ok(()),
     };
+    let _pin = Pin::of(device)?;
     if let Ok(dir) = mount.dir.canonicalize() {
         if mountinfo::of_device(path).iter().any(|there| there.dir == dir) {
             return check_pages(false).map(|()| None);
@@ -91,7 +92,6 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
             return Err(Error::Taken { dir, other: there.what });
         }
     }
-    let _pin = Pin::of(device)?;
     let found = file_system(device, mount.read_only).await?;
     check_pages(found.is_none())?;
     // The refusals come before this first change.

@@ -12,11 +12,11 @@ pub(crate) struct Pin {
 }
 
 impl Pin {
-    /// Fails unless the path still belongs to the device's volume.
+    /// Waits for the command that holds the pin. Fails unless the path still belongs to the device's volume.
     pub(crate) fn of(device: &ListedDevice) -> Result<Self, Error> {
         let volume = &device.record.order.source.volume;
         let cannot = || Error::system(format!("open the device of volume {volume}"));
-        let in_use = registry::Lock::usage(volume).map_err(cannot())?;
+        let in_use = registry::Lock::usage(volume)?;
         let opened = File::open(device.top());
         let is_same = |now: ListedDevice| {
             now.top() == device.top()

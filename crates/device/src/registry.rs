@@ -7,6 +7,7 @@
 //! | `NAME.lock` | locked while the helper lives, however it ends |
 //! | `NAME.client` | the client id of all helpers of the volume on this machine, in decimal |
 //! | `NAME.turn` | locked while a command changes the device |
+//! | `NAME.use` | locked while a command formats, unlocks or mounts the device |
 //! | `NAME.trim` | locked during a step of a trim, and during an unmount |
 //! | `NAME.log` | the helper's log, unless a service manager has it |
 //! | `NAME.sock` | where a successor asks the helper for the device |
@@ -235,9 +236,13 @@ impl From<OwnedFd> for Lock {
 impl Lock {
     /// Takes the lock that serialises changes to a volume's device, and waits for it if necessary.
     pub(crate) fn turn(volume: &str) -> Result<Self, Error> {
-        let lock = open(volume, "turn").and_then(|file| {
+        Self::wait_for(volume, "turn", "change")
+    }
+
+    fn wait_for(volume: &str, kind: &str, holder: &str) -> Result<Self, Error> {
+        let lock = open(volume, kind).and_then(|file| {
             if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-                let name = format!("another change of the device of volume {volume}");
+                let name = format!("another {holder} of the device of volume {volume}");
                 let lock = || flock(&file, FlockOperation::LockExclusive);
                 crate::overdue::watch(name, Vec::new(), lock)?;
             }
@@ -256,14 +261,12 @@ impl Lock {
         Self::try_take(open(volume, "trim")?)
     }
 
-    /// Takes the lock that commands share while they prepare or mount a device.
-    pub(crate) fn usage(volume: &str) -> io::Result<Self> {
-        let file = open(volume, "use")?;
-        flock(&file, FlockOperation::LockShared)?;
-        Ok(Self(file))
+    /// Takes the lock with which commands take turns to format, unlock or mount a device.
+    pub(crate) fn usage(volume: &str) -> Result<Self, Error> {
+        Self::wait_for(volume, "use", "mount")
     }
 
-    /// Takes that lock alone, or returns `None` if a command holds it.
+    /// Takes that lock, or returns `None` if a command holds it.
     pub(crate) fn unused(volume: &str) -> io::Result<Option<Self>> {
         Self::try_take(open(volume, "use")?)
     }

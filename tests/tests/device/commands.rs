@@ -135,3 +135,19 @@ fn a_device_keeps_its_number_while_it_is_formatted() {
         assert!(owner.contains(&name), "mkfs would have formatted {owner:?}");
     });
 }
+
+#[test]
+fn identical_attaches_at_the_same_time_all_succeed_and_mount_once() {
+    on_nodes(|cluster| {
+        let (name, mount) = (volume(cluster, "thrice", "16MiB"), cluster.root().join("mount"));
+        let words =
+            ["device", "attach", &name, "--kind", "fuse", "--mount", mount.to_str().unwrap()];
+        let results = std::thread::scope(|threads| {
+            [(); 3].map(|()| threads.spawn(|| cluster.cli(0, &words))).map(|it| it.join().unwrap())
+        });
+        let table = std::fs::read_to_string("/proc/self/mounts").unwrap();
+        cluster.try_cli(0, &["device", "detach", &name, "--force"]).unwrap();
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+        assert_eq!(table.matches(mount.to_str().unwrap()).count(), 1);
+    });
+}

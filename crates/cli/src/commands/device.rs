@@ -186,18 +186,35 @@ async fn undo_attach(
     let (name, token) = (args.name.as_str(), &args.api.token);
     let Some(gone) = withdraw(name)? else { return Ok(()) };
     let order = &gone.record.order;
-    match (before, &order.reader) {
-        (Some(before), Some(node)) if before.readers.contains_key(node) => Ok(()),
-        (Some(before), None) if before.read_only == args.read_only => Ok(()),
-        (Some(before), None) => {
-            release_attachment(&gone, token).await?;
-            let free =
-                Expect { if_id: Some(order.volume_id.clone()), if_free: true, ..Expect::default() };
-            let attach = AttachVolume { node: None, read_only: before.read_only };
-            client.expecting(free).attach_volume(name, &attach).await?;
-            Ok(())
+    let undo = Undo::of(before, order.reader.as_ref(), args.read_only);
+    if undo != Undo::Nothing {
+        release_attachment(&gone, token).await?;
+    }
+    if let Undo::Reattach { read_only } = undo {
+        let free =
+            Expect { if_id: Some(order.volume_id.clone()), if_free: true, ..Expect::default() };
+        client.expecting(free).attach_volume(name, &AttachVolume { node: None, read_only }).await?;
+    }
+    Ok(())
+}
+
+/// What returns a volume to the attachment that it had before a device was attached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Undo {
+    Nothing,
+    Release,
+    Reattach { read_only: bool },
+}
+
+impl Undo {
+    /// `reader` is the node that serves the device beside the attachment, if any.
+    fn of(before: Option<&Attachment>, reader: Option<&String>, read_only: bool) -> Self {
+        match (before, reader) {
+            (Some(before), Some(node)) if before.readers.contains_key(node) => Self::Nothing,
+            (Some(before), None) if before.read_only == read_only => Self::Nothing,
+            (Some(before), None) => Self::Reattach { read_only: before.read_only },
+            _ => Self::Release,
         }
-        _ => release_attachment(&gone, token).await,
     }
 }
 
