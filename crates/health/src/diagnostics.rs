@@ -83,6 +83,9 @@ impl Diagnostics {
             DiagnosticsQuery::ShortOfMemory => {
                 DiagnosticsResponse::ShortOfMemory(Box::pin(probe::short_of_memory(cluster)).await?)
             }
+            DiagnosticsQuery::Drives => {
+                DiagnosticsResponse::Drives(Box::pin(probe::drives(cluster)).await?)
+            }
             DiagnosticsQuery::MapCaches => {
                 DiagnosticsResponse::MapCaches(probe::map_caches(cluster).await?)
             }

@@ -35,7 +35,10 @@ pub use credits::Credits;
 pub use frame::{FRAME_VERSION, Frame, FrameError, HEADER_BYTES, Kind, KindSet};
 pub use receive::{Decoder, RECEIVE_BYTES, ReadSlices};
 pub use send::SendQueue;
-pub use share::{BYTES_PER_REQUEST, ClientLoad, DiskShare, DriveReport, REQUEST_DEPTH, Throughput};
+pub use share::{
+    BYTES_PER_REQUEST, ClientLoad, DiskShare, DriveReport, REQUEST_DEPTH, SERVICE_US_MAX,
+    Throughput,
+};
 pub use stream::{FromReplica, ReadFailure, ReadSegments, StreamTag, ToReplica};
 
 use holdfast_io::Buf;

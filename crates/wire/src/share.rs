@@ -11,6 +11,16 @@ pub const REQUEST_DEPTH: u32 = 100;
 /// Each multiple of this size in a request adds the cost of one small request, or *unit of work*.
 pub const BYTES_PER_REQUEST: usize = 32 << 10;
 
+/// A drive that needs longer for a unit of work counts as sick.
+pub const SERVICE_US_MAX: u64 = 5000;
+/// A drive is *saturated* if its records have waited for an apply pass for this part of the time.
+const PACED_PERCENT_MIN: u32 = 30;
+/// A drive that serves several volumes is also saturated if it works for this part of the time.
+const BUSY_PERCENT_MIN: u64 = 80;
+/// Such a drive is slower than another if it delivers less than this percentage of the other's
+/// peak. An equal drive delivers half of it in the worst case.
+const SLOWER_PERCENT: u64 = 40;
+
 /// Engine to replica: the volume's recent load on the replica's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientLoad {
@@ -57,6 +67,16 @@ pub struct DriveReport {
 }
 
 impl DriveReport {
+    /// Returns whether the drive's load explains its delays, because it is about as fast as the
+    /// drives with `other_peaks`. Repairing or replacing it would not help.
+    #[must_use]
+    pub fn is_saturated(&self, mut other_peaks: impl Iterator<Item = Throughput>) -> bool {
+        let is_shared = self.volumes > 1 && self.busy_percent() >= BUSY_PERCENT_MIN;
+        (self.paced_percent >= PACED_PERCENT_MIN || is_shared)
+            && u64::from(self.service_us) <= SERVICE_US_MAX
+            && !other_peaks.any(|peak| self.recent.is_below(SLOWER_PERCENT, peak))
+    }
+
     /// Returns the recent part of the time in which the drive has worked.
     #[must_use]
     pub fn busy_percent(&self) -> u64 {

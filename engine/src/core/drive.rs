@@ -1,20 +1,11 @@
 //! What the members' drives report about themselves (ADR 0136). Hedges, overflow, the limits on
 //! writes and demotion all rely on these reports, so that a busy drive is not taken for a sick one.
 
-use super::{MemberId, Members, Time, member::MemberProgress};
+use super::{MemberId, Members, Time};
 use holdfast_wire::DriveReport;
 
 /// A report counts for this long on the awake clock. A waiting engine asks at least once a tick.
 const FRESH_MS: u64 = 250;
-/// A drive that needs longer for a unit of work counts as sick.
-pub(super) const SERVICE_US_MAX: u64 = 5000;
-/// A drive is *saturated* if its records have waited for an apply pass for this part of the time.
-const PACED_PERCENT_MIN: u32 = 30;
-/// A drive that serves several volumes is also saturated if it works for this part of the time.
-const BUSY_PERCENT_MIN: u64 = 80;
-/// Such a drive is slower than another if it delivers less than this percentage of the other's
-/// peak. An equal drive delivers half of it in the worst case.
-const SLOWER_PERCENT: u64 = 40;
 /// Saturation explains a member's lag for this long after a report, which outlasts a new fence.
 const SATURATED_MS: u64 = 2000;
 
@@ -64,14 +55,9 @@ impl DriveView {
 
 impl Members {
     pub(super) fn take_drive_report(&mut self, id: MemberId, report: DriveReport, time: &Time) {
-        let is_outrun_by = |other: &MemberProgress| {
-            let peak = other.drive.report.map(|(report, _)| report.peak);
-            other.id != id && peak.is_some_and(|peak| report.recent.is_below(SLOWER_PERCENT, peak))
-        };
-        let is_shared = report.volumes > 1 && report.busy_percent() >= BUSY_PERCENT_MIN;
-        let is_saturated = (report.paced_percent >= PACED_PERCENT_MIN || is_shared)
-            && u64::from(report.service_us) <= SERVICE_US_MAX
-            && !self.iter().any(is_outrun_by);
+        let others = self.iter().filter(|other| other.id != id);
+        let is_saturated =
+            report.is_saturated(others.filter_map(|it| Some(it.drive.report?.0.peak)));
         let Some(view) = self.get_mut(id).map(|member| &mut member.drive) else { return };
         view.report = Some((report, time.awake_ms));
         let (delay_ms, (longest_ms, at_ms)) =

@@ -7,10 +7,10 @@ use super::ops::{Fetch, OpId, OpPart};
 use super::overflow::Overflow;
 use super::read::{fetch_of, peek};
 use super::{
-    LinkState, MEMBERS_MAX, MemberId, MemberSet, Members, ReadHandler, Time,
-    drive::{ReadQueue, SERVICE_US_MAX},
+    LinkState, MEMBERS_MAX, MemberId, MemberSet, Members, ReadHandler, Time, drive::ReadQueue,
     member::MemberProgress,
 };
+use holdfast_wire::SERVICE_US_MAX;
 
 /// The age at which a fetch is late. A client then waits for at most one more tick and the second
 /// read, which stays below half a second.

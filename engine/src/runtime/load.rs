@@ -179,6 +179,13 @@ impl Shard {
         short.map(|(_, it)| it.disk_id()).collect()
     }
 
+    /// Returns what each disk's drive reports about itself.
+    #[must_use]
+    pub fn drive_reports(&self) -> Vec<(DiskId, holdfast_wire::DriveReport)> {
+        let core = self.inner.core.borrow();
+        core.disk_stores().map(|(_, it)| (it.disk_id(), it.drive_report())).collect()
+    }
+
     /// Lists the engines at which a client request has waited for `at_least`, with that wait.
     #[must_use]
     pub fn long_waits(&self, at_least: Duration) -> Vec<(StripeId, Duration)> {

@@ -18,7 +18,7 @@ use background::{BackgroundPacer, ClientState};
 use depth::ApplyDepth;
 use fair::FairShares;
 use holdfast_types::{StripeId, VolumeId};
-use holdfast_wire::{ClientLoad, DiskShare};
+use holdfast_wire::{ClientLoad, DiskShare, DriveReport};
 use meter::{DriveMeter, PartRates, Work};
 use parking_lot::Mutex;
 use std::{
@@ -107,6 +107,10 @@ impl DriveScheduler {
         let depth = stripes.report(volumes, stripe, load, now_ms);
         let drive = load.wants_report.then(|| self.meter.report(self.others, volumes.len()));
         DiskShare { depth, background_bytes_per_s: self.background.rate(), drive }
+    }
+
+    pub(super) fn describe(&self) -> DriveReport {
+        self.meter.report(self.others, self.drive.lock().volumes.len())
     }
 
     /// Returns this part's share of the slots that the drive applies at a time. The frames of every

@@ -7,6 +7,7 @@ use holdfast_meta::VolumeSummary;
 use holdfast_types::{
     DiskId, DriveId, Epoch, Generation, NodeId, ReplicaId, StripeId, VolumeId, waits::OverdueWait,
 };
+use holdfast_wire::DriveReport;
 use serde::{Deserialize, Serialize};
 
 /// A volume, a restricted node that does not reach its engine, and for how many milliseconds.
@@ -47,6 +48,8 @@ pub enum DiagnosticsQuery {
     TestPaths(Vec<NodeId>),
     /// Lists the disks that lack memory for unwritten payload, over the time that a probe takes.
     ShortOfMemory,
+    /// Collects the reports of the node's drives, over the time that a probe takes.
+    Drives,
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -77,6 +80,8 @@ pub enum DiagnosticsResponse {
     CurrentSet(Option<CurrentSet>),
     TestPaths(Vec<NodeId>),
     ShortOfMemory(Vec<DriveId>),
+    /// Several reports for each part of a drive.
+    Drives(Vec<(DriveId, DriveReport)>),
 }
 
 /// A stripe's epoch and voters, for a node that cannot read them from its own catalogue.

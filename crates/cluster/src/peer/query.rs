@@ -142,9 +142,9 @@ impl PeerQuery {
                 | DiagnosticsQuery::ShortOfMemory
                 | DiagnosticsQuery::CatalogueLags,
             ) => FeatureLevel::V8,
-            Self::State(_) | Self::SharedSpace(SpaceQuery::MakeRoom(_, Room::Restore(_), _)) => {
-                FeatureLevel::V9
-            }
+            Self::State(_)
+            | Self::Diagnostics(DiagnosticsQuery::Drives)
+            | Self::SharedSpace(SpaceQuery::MakeRoom(_, Room::Restore(_), _)) => FeatureLevel::V9,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
             Self::Diagnostics(
                 DiagnosticsQuery::Vitals

@@ -12,6 +12,7 @@ use holdfast_cluster::{
 };
 use holdfast_engine::runtime::{IoTotals, MemberStatus, Shard, ShardGone, VolumeStatus};
 use holdfast_types::{DriveId, NodeId, StripeId, VolumeId};
+use holdfast_wire::DriveReport;
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -106,6 +107,17 @@ pub(super) async fn short_of_memory(cluster: &Cluster) -> Result<Vec<DriveId>, S
     }
     counts.retain(|_, count| 3 * *count >= observations);
     Ok(counts.into_keys().map(|disk| disk.drive()).collect())
+}
+
+/// Collects the report of each part of a drive, once in each slice of one window.
+pub(super) async fn drives(cluster: &Cluster) -> Result<Vec<(DriveId, DriveReport)>, ShardGone> {
+    let (start, mut all) = (Instant::now(), Vec::new());
+    while start.elapsed() < WINDOW {
+        let reports = cluster.shard.gather(Shard::drive_reports).await?;
+        all.extend(reports.into_iter().map(|(disk, report)| (disk.drive(), report)));
+        sleep(SLICE).await;
+    }
+    Ok(all)
 }
 
 /// See [`ProbeReport::shard`].

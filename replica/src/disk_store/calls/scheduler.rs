@@ -6,7 +6,7 @@ use crate::disk_store::{
     state::wal_queue::OutboxItem,
 };
 use holdfast_types::StripeId;
-use holdfast_wire::{ClientLoad, DiskShare};
+use holdfast_wire::{ClientLoad, DiskShare, DriveReport};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -27,6 +27,12 @@ impl DiskStore {
             };
         }
         self.scheduler.report(stripe, load, now_ms)
+    }
+
+    /// Returns what the drive tells engines about itself.
+    #[must_use]
+    pub fn drive_report(&self) -> DriveReport {
+        self.scheduler.describe()
     }
 
     /// Lets the volumes of the paced records take turns. A control entry must follow all earlier records.

@@ -5,7 +5,7 @@ use crate::disk_store::{DiskStoreOptions, Event};
 use holdfast_io::{BufPool, Completion, Disk as _, IoQueue, Op, Token};
 use holdfast_testkit::disk::Rng;
 use holdfast_types::{Lsn, StripeId, block_crc};
-use holdfast_wire::{ClientLoad, DriveReport, RecordOp};
+use holdfast_wire::{DriveReport, RecordOp};
 use std::collections::VecDeque;
 
 const VOLUME: StripeId = StripeId::from_u128(5);
@@ -156,15 +156,8 @@ impl CappedStore {
         done.into_iter().for_each(|completion| self.rig.disk_store.complete(completion));
     }
 
-    pub(super) fn report(&mut self) -> DriveReport {
-        let load = ClientLoad {
-            weight: 100,
-            depth: 100,
-            slowdown_percent: 100,
-            has_background: false,
-            wants_report: true,
-        };
-        self.rig.disk_store.report_load(VOLUME, load, self.now_us / 1000).drive.unwrap()
+    pub(super) fn report(&self) -> DriveReport {
+        self.rig.disk_store.drive_report()
     }
 }
 

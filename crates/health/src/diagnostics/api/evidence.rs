@@ -134,12 +134,18 @@ async fn measure(
     let probes = plan_probes(evidence, &nodes, traced);
     let probed: Vec<NodeId> = probes.iter().map(|it| it.0).collect();
     let ask = |node, query| super::ask(cluster, node, query, PROBE_MAX);
-    let (probes, caches, memory, loads) = tokio::join!(
+    let (probes, caches, memory, drives, loads) = tokio::join!(
         join_all(probes.into_iter().map(|(node, query)| ask(node, query))),
         join_all(probed.iter().map(|node| ask(*node, DiagnosticsQuery::MapCaches))),
         join_all(probed.iter().map(|node| ask(*node, DiagnosticsQuery::ShortOfMemory))),
+        join_all(probed.iter().map(|node| ask(*node, DiagnosticsQuery::Drives))),
         super::loads(cluster, probed.clone())
     );
+    for response in drives {
+        if let Ok(DiagnosticsResponse::Drives(reports)) = response {
+            evidence.drive_reports.extend(reports);
+        }
+    }
     for (((node, probe), caches), memory) in probed.iter().zip(probes).zip(caches).zip(memory) {
         let Some(node) = evidence.nodes.get_mut(node) else { continue };
         if let Ok(DiagnosticsResponse::ShortOfMemory(drives)) = memory {

@@ -49,6 +49,8 @@ pub(crate) struct Evidence {
     /// The idle compute nodes that have announced failing paths. They are not in `nodes`.
     pub(crate) idle_nodes: BTreeMap<NodeId, NodeEvidence>,
     pub(crate) disks: BTreeMap<DriveId, DiskEvidence>,
+    /// What the drives have said about themselves during the probe, from release 0.9 on.
+    pub(crate) drive_reports: Vec<(DriveId, holdfast_wire::DriveReport)>,
     /// The number of nodes that have joined but are not in `nodes`: removed ones and idle compute nodes.
     pub(crate) omitted_nodes: usize,
     /// The metadata group has lost changes since it was formed or last recovered.

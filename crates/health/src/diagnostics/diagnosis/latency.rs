@@ -193,6 +193,7 @@ pub(super) fn disks(report: &mut Report<'_>) {
             && peers_rate.is_some_and(|rate| timing.operations_per_s / 2 >= rate);
         let stands_out = own_us >= SLOW_DISK_MIN_US
             && !is_busier
+            && !is_saturated(evidence, id)
             && lower_median(peers_own).is_some_and(|peers_us| own_us / OUTLIER_FACTOR >= peers_us);
         // The kernel's threads that complete disk operations also wait on a contended machine.
         let has_free_cpu = CpuFractions::of(probe).is_none_or(|it| it.wait < STARVED_WAIT_MIN);
@@ -231,6 +232,13 @@ pub(super) fn disks(report: &mut Report<'_>) {
             .facts(effect(evidence));
         report.add(draft.remedy(remedy));
     }
+}
+
+/// Whether a drive's load explains its latency, by the rule that keeps engines from demoting it.
+fn is_saturated(evidence: &Evidence, drive: DriveId) -> bool {
+    let reports = || evidence.drive_reports.iter();
+    let peaks = || reports().filter(|(id, _)| *id != drive).map(|(_, it)| it.peak);
+    reports().any(|(id, report)| *id == drive && report.is_saturated(peaks()))
 }
 
 /// Whether a delay at `component` makes up a third or more of the latency of a volume that uses it.

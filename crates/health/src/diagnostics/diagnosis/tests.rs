@@ -263,6 +263,26 @@ fn a_disk_that_queues_because_it_does_most_of_the_work_is_not_slow() {
     assert_problems(&evidence, &[]);
 }
 
+#[test]
+fn a_saturated_disk_is_slow_only_if_another_has_been_much_faster() {
+    use holdfast_wire::{DriveReport, Throughput};
+    let rate =
+        |requests_per_s: u64| Throughput { requests_per_s, bytes_per_s: requests_per_s << 12 };
+    let paced = DriveReport {
+        service_us: 300,
+        paced_percent: 90,
+        recent: rate(3000),
+        ..Default::default()
+    };
+    for (peak, problems) in [(3100, &[][..]), (30_000, &[(SlowDisk, "node1")])] {
+        let mut evidence = healthy();
+        probe(&mut evidence, 1).disks[0].1 = work(750, 60_000);
+        let other = DriveReport { peak: rate(peak), ..DriveReport::default() };
+        evidence.drive_reports = vec![(disk(1), paced), (disk(2), other)];
+        assert_problems(&evidence, problems);
+    }
+}
+
 fn set_pace(evidence: &mut Evidence, number: u128, recent_us: u64) {
     let pace = holdfast_cluster::peer::DiskPace {
         recent_us: Some(recent_us),
