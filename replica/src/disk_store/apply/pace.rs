@@ -42,6 +42,8 @@ const RING_GAIN_DIVISOR: u64 = 4;
 const RING_FREE_MIN: u64 = 2 * holdfast_types::RECORD_BYTES_MAX as u64;
 /// A pass is no step if more than a quarter of the backlog is logged but not settled.
 const STUCK_DIVISOR: u64 = 4;
+/// A pass that a caller waits for is no step up to this WAL usage. Above it, writers would starve.
+const AWAITED_TAKEN_MAX: f64 = 0.6;
 /// While clients are active, snapshot work starts a pass only this long after the last checkpoint.
 /// Each pass applies the whole log, so a series of deletions must share a few passes.
 pub(crate) const SNAPSHOT_PASS_PAUSE_MS: u64 = 5000;
@@ -140,6 +142,14 @@ impl ApplyPacer<'_> {
             || self.log_migration.is_leaving()
             || self.log_migration.is_move_due(self.replicas)
             || self.is_space_awaited()
+            || self.is_record_awaited() && self.taken_and_debt().0 <= AWAITED_TAKEN_MAX
+    }
+
+    /// Whether a caller waits until some record is applied, which may be the latest one.
+    fn is_record_awaited(&self) -> bool {
+        self.snapshots.await_apply_pass(self.replicas)
+            || self.peers.awaited.is_due(self.replicas)
+            || self.peers.jumps.is_due()
     }
 
     /// Whether a pass may fold or compact slots that have no new writes. That only
@@ -355,12 +365,10 @@ impl ApplyPacer<'_> {
 
     /// Whether any caller is waiting for a pass to complete.
     fn is_apply_pass_awaited(&self) -> bool {
-        self.peers.jumps.is_due()
+        self.is_record_awaited()
             || self.peers.fills.await_checkpoint()
             || self.peers.passes.await_checkpoint()
-            || self.snapshots.await_apply_pass(self.replicas)
             || !self.controls.resets.is_empty()
-            || self.peers.awaited.is_due(self.replicas)
             || self.log_migration.is_leaving()
             || self.log_migration.is_move_due(self.replicas)
     }

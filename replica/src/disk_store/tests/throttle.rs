@@ -1,9 +1,10 @@
 //! A writer that is faster than the apply passes.
 
-use super::rig::{MIB, TestStore, Writer, write_op};
-use crate::disk_store::{DiskStoreOptions, WantedLog, state::apply_phase::ApplyPhase};
+use super::rig::{MIB, TestStore, Writer, history, write_op};
+use crate::disk_store::{DiskStoreOptions, NewVolume, WantedLog, state::apply_phase::ApplyPhase};
 use holdfast_io::BufPool;
-use holdfast_types::{Lsn, StripeId};
+use holdfast_types::{Lsn, ReplicaId, SnapshotId, StripeId};
+use holdfast_wire::{RecordOp, snapshot::SnapshotOp};
 
 const VOLUME: StripeId = StripeId::from_u128(5);
 const DEPTH: u64 = 512;
@@ -159,5 +160,32 @@ fn power_cuts_during_steps_lose_no_acknowledged_write() {
             assert!(found >= lsn && block_of(found) == block_of(lsn), "{found} for {lsn}");
         }
         assert_eq!(Writer::serve(&mut rig, STALLED, 2).read(&mut rig, 3, 1), [77]);
+    }
+}
+
+/// The snapshot is the newest record of a full log, so steps would reach it only after several passes.
+#[test]
+fn a_clone_waits_for_no_step_but_the_running_one() {
+    let (mut rig, mut writer) = start(1, 48);
+    write_until_paced(&mut rig, &mut writer);
+    let id = SnapshotId::from_u128(1);
+    writer.append(&mut rig, vec![RecordOp::Snapshot(SnapshotOp::Create { id, label: [].into() })]);
+    let new = NewVolume {
+        stripe: StripeId::from_u128(6),
+        replica: ReplicaId::from_u128(6),
+        history: history(),
+        blocks: 2 * BLOCKS,
+        encrypted: false,
+    };
+    let (tag, snapshot_lsn) = (rig.tag(), writer.last);
+    while writer.commit < snapshot_lsn {
+        step(&mut rig, &mut writer);
+    }
+    rig.disk_store.create_clone(tag, &new, id, false, [].into());
+    let running = rig.disk_store.apply_pass.upto();
+    while rig.disk_store.volume_report(new.stripe).is_none() {
+        let pass = &rig.disk_store.apply_pass;
+        assert!(pass.upto() == running || !pass.is_step());
+        step(&mut rig, &mut writer);
     }
 }
