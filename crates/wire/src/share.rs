@@ -20,6 +20,9 @@ const BUSY_PERCENT_MIN: u64 = 80;
 /// Such a drive is slower than another if it delivers less than this percentage of the other's
 /// peak. An equal drive delivers half of it in the worst case.
 const SLOWER_PERCENT: u64 = 40;
+/// It is also slower below this percentage of what the other delivers at the same time. Clients that
+/// want little more than a slow drive can do never show the other's peak.
+const OUTRUN_PERCENT: u64 = 75;
 
 /// Engine to replica: the volume's recent load on the replica's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,13 +71,32 @@ pub struct DriveReport {
 
 impl DriveReport {
     /// Returns whether the drive's load explains its delays, because it is about as fast as the
-    /// drives with `other_peaks`. Repairing or replacing it would not help.
+    /// `others`. Repairing or replacing it would not help.
     #[must_use]
-    pub fn is_saturated(&self, mut other_peaks: impl Iterator<Item = Throughput>) -> bool {
-        let is_shared = self.volumes > 1 && self.busy_percent() >= BUSY_PERCENT_MIN;
-        (self.paced_percent >= PACED_PERCENT_MIN || is_shared)
-            && u64::from(self.service_us) <= SERVICE_US_MAX
-            && !other_peaks.any(|peak| self.recent.is_below(SLOWER_PERCENT, peak))
+    pub fn is_saturated(&self, others: impl Iterator<Item = Self>) -> bool {
+        (self.paced_percent >= PACED_PERCENT_MIN || self.volumes > 1 && self.is_busy())
+            && self.keeps_up_with(others)
+    }
+
+    /// Returns whether the drive has worked for most of the recent time.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        self.busy_percent() >= BUSY_PERCENT_MIN
+    }
+
+    /// Returns whether a drive that is at its limit is neither sick nor slower than one of the `others`.
+    #[must_use]
+    pub fn keeps_up_with(&self, mut others: impl Iterator<Item = Self>) -> bool {
+        let is_outrun_by = |Self { recent, peak, .. }| {
+            // Reads may have a limit of their own, and the peak has none of them.
+            let present = Throughput {
+                requests_per_s: recent.requests_per_s.min(peak.requests_per_s),
+                bytes_per_s: recent.bytes_per_s.min(peak.bytes_per_s),
+            };
+            self.recent.is_below(SLOWER_PERCENT, peak)
+                || self.is_busy() && self.recent.is_below(OUTRUN_PERCENT, present)
+        };
+        u64::from(self.service_us) <= SERVICE_US_MAX && !others.any(is_outrun_by)
     }
 
     /// Returns the recent part of the time in which the drive has worked.

@@ -56,8 +56,7 @@ impl DriveView {
 impl Members {
     pub(super) fn take_drive_report(&mut self, id: MemberId, report: DriveReport, time: &Time) {
         let others = self.iter().filter(|other| other.id != id);
-        let is_saturated =
-            report.is_saturated(others.filter_map(|it| Some(it.drive.report?.0.peak)));
+        let is_saturated = report.is_saturated(others.filter_map(|it| Some(it.drive.report?.0)));
         let Some(view) = self.get_mut(id).map(|member| &mut member.drive) else { return };
         view.report = Some((report, time.awake_ms));
         let (delay_ms, (longest_ms, at_ms)) =

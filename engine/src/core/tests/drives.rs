@@ -166,7 +166,9 @@ fn a_saturated_replica_keeps_its_vote_unless_its_drive_is_slower() {
         assert!(!is_demoted && backlog <= 600, "{backlog} records behind on {saturated:?}");
     }
     let quarter = Throughput { requests_per_s: 750, bytes_per_s: CAP.bytes_per_s / 4 };
+    let half = Throughput { requests_per_s: 1500, bytes_per_s: CAP.bytes_per_s / 2 };
     for other in [
+        DriveReport { recent: half, ..drive(600, 0) },
         // Neither other volumes nor a lack of time explain the lag of these two.
         DriveReport { volumes: 1, ..drive(300, 0) },
         drive(100, 0),

@@ -234,11 +234,15 @@ pub(super) fn disks(report: &mut Report<'_>) {
     }
 }
 
-/// Whether a drive's load explains its latency, by the rule that keeps engines from demoting it.
+/// Whether a drive's load explains its latency, by the rule that keeps engines from demoting it. Reads
+/// that stay in their zone can also fill one drive alone.
 fn is_saturated(evidence: &Evidence, drive: DriveId) -> bool {
     let reports = || evidence.drive_reports.iter();
-    let peaks = || reports().filter(|(id, _)| *id != drive).map(|(_, it)| it.peak);
-    reports().any(|(id, report)| *id == drive && report.is_saturated(peaks()))
+    let others = || reports().filter(|(id, _)| *id != drive).map(|(_, it)| *it);
+    reports().filter(|(id, _)| *id == drive).any(|(_, it)| {
+        it.is_saturated(others())
+            || it.read_delay_us > 0 && it.is_busy() && it.keeps_up_with(others())
+    })
 }
 
 /// Whether a delay at `component` makes up a third or more of the latency of a volume that uses it.

@@ -264,7 +264,7 @@ fn a_disk_that_queues_because_it_does_most_of_the_work_is_not_slow() {
 }
 
 #[test]
-fn a_saturated_disk_is_slow_only_if_another_has_been_much_faster() {
+fn a_saturated_disk_is_slow_only_if_another_is_faster() {
     use holdfast_wire::{DriveReport, Throughput};
     let rate =
         |requests_per_s: u64| Throughput { requests_per_s, bytes_per_s: requests_per_s << 12 };
@@ -274,12 +274,17 @@ fn a_saturated_disk_is_slow_only_if_another_has_been_much_faster() {
         recent: rate(3000),
         ..Default::default()
     };
-    for (peak, problems) in [(3100, &[][..]), (30_000, &[(SlowDisk, "node1")])] {
-        let mut evidence = healthy();
-        probe(&mut evidence, 1).disks[0].1 = work(750, 60_000);
-        let other = DriveReport { peak: rate(peak), ..DriveReport::default() };
-        evidence.drive_reports = vec![(disk(1), paced), (disk(2), other)];
-        assert_problems(&evidence, problems);
+    let reading = DriveReport { paced_percent: 0, read_delay_us: 60_000, ..paced };
+    for own in [paced, reading] {
+        for (recent, peak, is_slow) in [(500, 5000, false), (500, 30_000, true), (5000, 5000, true)]
+        {
+            let mut evidence = healthy();
+            probe(&mut evidence, 1).disks[0].1 = work(750, 60_000);
+            let other =
+                DriveReport { recent: rate(recent), peak: rate(peak), ..Default::default() };
+            evidence.drive_reports = vec![(disk(1), own), (disk(2), other)];
+            assert_problems(&evidence, if is_slow { &[(SlowDisk, "node1")] } else { &[] });
+        }
     }
 }
 
