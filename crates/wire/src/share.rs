@@ -79,8 +79,7 @@ impl DriveReport {
     }
 
     /// Returns whether the drive has worked for most of the recent time.
-    #[must_use]
-    pub fn is_busy(&self) -> bool {
+    fn is_busy(&self) -> bool {
         self.busy_percent() >= BUSY_PERCENT_MIN
     }
 

@@ -240,8 +240,7 @@ fn is_saturated(evidence: &Evidence, drive: DriveId) -> bool {
     let reports = || evidence.drive_reports.iter();
     let others = || reports().filter(|(id, _)| *id != drive).map(|(_, it)| *it);
     reports().filter(|(id, _)| *id == drive).any(|(_, it)| {
-        it.is_saturated(others())
-            || it.read_delay_us > 0 && it.is_busy() && it.keeps_up_with(others())
+        it.is_saturated(others()) || it.read_delay_us > 0 && it.keeps_up_with(others())
     })
 }
 
