@@ -135,13 +135,20 @@ impl Hedges {
         let measured = |member: &MemberProgress| self.overflow.measured_queue(member.id, time);
         let others =
             members.iter().filter(|it| it.is(LinkState::Streaming) && !fetch.on.contains(it.id));
-        let others = others.map(|it| it.drive.reported_queue(time).unwrap_or_else(|| measured(it)));
-        let asked = members.iter().filter(|it| fetch.on.contains(it.id));
-        let queues = asked.flat_map(|it| [it.drive.reported_queue(time), Some(measured(it))]);
-        queues.flatten().any(|queue| {
+        let reported = |member: &MemberProgress| member.drive.reported_queue(time);
+        let explains = |queue: ReadQueue, is_measured: bool| {
+            // A measurement includes waits that no drive reports, such as those for a reply's memory.
+            let is_better = |other: &MemberProgress| {
+                is_much_better(reported(other).unwrap_or_else(|| measured(other)), queue)
+                    && (!is_measured || is_much_better(measured(other), queue))
+            };
             let moves = queue.service_us <= SERVICE_US_MAX && waited_ms < QUEUED_MS_MAX;
             waited_ms < LATE_MS + QUEUE_FACTOR * queue.longest_ms
-                && (moves || !others.clone().any(|other| is_much_better(other, queue)))
+                && (moves || !others.clone().any(is_better))
+        };
+        members.iter().filter(|it| fetch.on.contains(it.id)).any(|asked| {
+            reported(asked).is_some_and(|queue| explains(queue, false))
+                || explains(measured(asked), true)
         })
     }
 
