@@ -137,7 +137,7 @@ impl Hedges {
             members.iter().filter(|it| it.is(LinkState::Streaming) && !fetch.on.contains(it.id));
         let reported = |member: &MemberProgress| member.drive.reported_queue(time);
         let explains = |queue: ReadQueue, is_measured: bool| {
-            // A measurement includes waits that no drive reports, such as those for a reply's memory.
+            // A measurement includes waits that no drive reports, so it is also compared with its like.
             let is_better = |other: &MemberProgress| {
                 is_much_better(reported(other).unwrap_or_else(|| measured(other)), queue)
                     && (!is_measured || is_much_better(measured(other), queue))

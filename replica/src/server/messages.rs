@@ -61,7 +61,13 @@ impl ReplicaServer {
             ToReplica::Append(append) => self.append(conn, append, disk_store, now_ms),
             ToReplica::Commit(lsn) => disk_store.advance_commit(stripe, lsn),
             ToReplica::Load(load) => {
-                self.send(conn, FromReplica::Share(disk_store.report_load(stripe, load, now_ms)))
+                let mut share = disk_store.report_load(stripe, load, now_ms);
+                if let Some(drive) = &mut share.drive {
+                    let waiting_bytes = stream.reads.iter().map(|it| it.range.bytes()).sum();
+                    drive.read_delay_us =
+                        stream.charge.delay_us(drive.read_delay_us, waiting_bytes);
+                }
+                self.send(conn, FromReplica::Share(share))
             }
             ToReplica::Truncate(truncate) => {
                 if truncate.stripe != stripe || truncate.epoch != epoch {

@@ -43,6 +43,13 @@ impl ReplyCharge {
     pub(super) fn held_bytes(&self) -> u64 {
         self.reading_bytes + self.unsent_bytes
     }
+
+    /// Returns the time until the reads that wait for memory are done, on a drive whose queue takes
+    /// `drive_us`. They pass that queue in portions of what the connection holds.
+    pub(super) fn delay_us(&self, drive_us: u32, waiting_bytes: u64) -> u32 {
+        let portions = 1 + waiting_bytes.div_ceil(self.held_bytes().max(OWN_BYTES));
+        drive_us.saturating_mul(portions.try_into().unwrap_or(u32::MAX))
+    }
 }
 
 #[derive(Debug, Default)]
