@@ -55,6 +55,13 @@ pub fn detach(volume: &str, force: bool) -> Result<Option<ListedDevice>, Error> 
         let why = format!("its I/O is waiting for the volume: {why}");
         return Err(Error::InUse { device: device.name, why });
     }
+    let alone = Lock::unused(volume).map_err(Error::system("lock the device"))?;
+    if alone.is_none() && !force {
+        let why = "another command is formatting or mounting it".to_owned();
+        return Err(Error::InUse { device: device.name, why });
+    }
+    // The mounts may have changed before that lock was taken.
+    let device = registry::find(volume).unwrap_or(device);
     clear(&device, force)?;
     Ok(Some(device))
 }

@@ -58,7 +58,8 @@ pub use luks::{HEADER_BYTES as LUKS_HEADER_BYTES, unlock};
 pub use overdue::overdue_program;
 pub use program::query;
 pub use registry::{
-    DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, fallbacks, find, list, lost, now,
+    Claim, DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, fallbacks, find, list,
+    lost, now,
 };
 pub use sequential::SequentialClient;
 pub use source::Source;

@@ -7,6 +7,7 @@
 //! | `NAME.lock` | locked while the helper lives, however it ends |
 //! | `NAME.client` | the client id of all helpers of the volume on this machine, in decimal |
 //! | `NAME.turn` | locked while a command changes the device |
+//! | `NAME.claim` | locked while a command gets the attachment for the device |
 //! | `NAME.use` | locked while a command formats, unlocks or mounts the device |
 //! | `NAME.trim` | locked during a step of a trim, and during an unmount |
 //! | `NAME.log` | the helper's log, unless a service manager has it |
@@ -277,6 +278,22 @@ impl Lock {
             Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// The right to attach a volume to this machine. Two commands would end each other's attachment.
+#[derive(Debug)]
+pub struct Claim {
+    _lock: Lock,
+}
+
+impl Claim {
+    /// Waits until no other command on this machine attaches the volume.
+    ///
+    /// # Errors
+    /// The lock file cannot be opened.
+    pub fn take(volume: &str) -> Result<Self, Error> {
+        Ok(Self { _lock: Lock::wait_for(volume, "claim", "attach")? })
     }
 }
 

@@ -132,6 +132,14 @@ fn a_refused_mount_changes_nothing() {
         cluster.cli(0, &words).unwrap_err();
         let attached = &cluster.show_at(0, &format!("volume show {name}"))["attached"];
         assert_eq!(attached["read_only"], true, "the refusal has changed the mode");
+        let snapshot = format!("{name}@s");
+        cluster.run_at(0, &format!("snapshot create {name} s"));
+        cluster.run_at(0, &format!("volume attach {snapshot}"));
+        let number =
+            || cluster.show_at(0, &format!("volume show {snapshot}"))["attachment"].clone();
+        let before = number();
+        cluster.cli(0, &[&["device", "attach", &snapshot], &atomic[..]].concat()).unwrap_err();
+        assert_eq!(number().as_u64(), Some(before.as_u64().unwrap()), "the export was ended");
         let ordered = [&atomic[..], &["--mount-options", "data=ordered"]].concat();
         Device::attach(cluster, 0, &name, &ordered).unwrap().detach().unwrap();
     });

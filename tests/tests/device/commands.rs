@@ -121,8 +121,9 @@ fn a_device_keeps_its_number_while_it_is_formatted() {
         let mut attach = cluster.cli_command(0, &words).unwrap();
         let script = format!(
             "#!/bin/sh\nfor device; do :; done\n\
-             timeout 2 '{}' device detach {name}\n\
-             cat /sys/block/${{device##*/}}/loop/backing_file >'{}'\nexit 1\n",
+             timeout 2 '{0}' device detach {name} 2>'{1}'\n\
+             timeout 2 '{0}' device detach {name} --force\n\
+             cat /sys/block/${{device##*/}}/loop/backing_file >>'{1}'\nexit 1\n",
             attach.get_program().display(),
             owner.display()
         );
@@ -132,7 +133,8 @@ fn a_device_keeps_its_number_while_it_is_formatted() {
         tools::succeed(&mut attach).unwrap_err();
         cluster.try_cli(0, &["device", "detach", &name, "--force"]).unwrap();
         let owner = std::fs::read_to_string(owner).unwrap();
-        assert!(owner.contains(&name), "mkfs would have formatted {owner:?}");
+        assert!(owner.contains("formatting or mounting it"), "{owner}");
+        assert!(owner.contains(&format!("holdfast:{name}")), "mkfs would have formatted {owner:?}");
     });
 }
 

@@ -125,6 +125,7 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
     holdfast_device::needs_root()?;
     let name = args.name.as_str();
     let client = args.api.client().await.map_err(AttachFailure::Retry)?;
+    let claim = holdfast_device::Claim::take(name)?;
     let status = client.status().await?;
     DeviceSpec::check_listener(client.target(), &status).await?;
     if let Some(volume) = status.volumes.iter().find(|volume| volume.name == name) {
@@ -157,6 +158,8 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
     if !read_only && !status.volumes.iter().any(|before| before.attachment == volume.attachment) {
         back_off_if_contended(&client, name).await?;
     }
+    // A mount can wait for the volume, while another attach must be able to recover the device.
+    drop(claim);
     if let Some(dir) = &args.mount {
         let dir = absolute(dir).map_err(|error| AttachFailure::Fatal(error.to_string().into()))?;
         let options = args.mount_options.clone();
@@ -168,7 +171,7 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
             && !had_device
         {
             let before = status.volumes.iter().find(|it| it.name == name);
-            undo_attach(&client, args, before.and_then(|it| it.attached.as_ref()))
+            undo_attach(&client, args, read_only, before.and_then(|it| it.attached.as_ref()))
                 .await
                 .map_err(|left| AttachFailure::Fatal(format!("{refusal}; {left}").into()))?;
         }
@@ -181,12 +184,13 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
 async fn undo_attach(
     client: &Client,
     args: &DeviceAttachArgs,
+    read_only: bool,
     before: Option<&Attachment>,
 ) -> Result<(), Failure> {
     let (name, token) = (args.name.as_str(), &args.api.token);
     let Some(gone) = withdraw(name)? else { return Ok(()) };
     let order = &gone.record.order;
-    let undo = Undo::of(before, order.reader.as_ref(), args.read_only);
+    let undo = Undo::of(before, order.reader.as_ref(), read_only);
     if undo != Undo::Nothing {
         release_attachment(&gone, token).await?;
     }
