@@ -43,8 +43,9 @@ fn a_file_system_waits_while_its_node_is_away_and_its_engine_moves() {
         let name = volume(cluster, "waits", "512MiB");
         let mount = cluster.root().join("mount");
         let args = ["--mount", mount.to_str().unwrap(), "--fs", "xfs", "--kind", "fuse"];
-        let mut kernel = KernelLog::from_now().ok();
         let device = Device::attach(cluster, 0, &name, &args).unwrap();
+        // Earlier messages may concern the previous user of the device's number.
+        let mut kernel = KernelLog::from_now().ok();
         let helper = device.helper().unwrap();
         let kernel_name = device.listed().unwrap()["device"].as_str().unwrap().replace("/dev/", "");
         let (file, stop) = (mount.join("records"), AtomicBool::new(false));
