@@ -83,6 +83,11 @@ pub fn withdraw(volume: &str) -> Result<Option<ListedDevice>, Error> {
 /// forced if the device has lost its volume, because nothing can be written back then.
 pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
     let record = &device.record;
+    // An NVMe device is removed by its name, which is safe whoever has its number.
+    if record.kind != DeviceKind::Nvme && record.is_reused(device.helper_lives) {
+        registry::forget(&record.order.source.volume);
+        return Ok(());
+    }
     let in_use = |why: &str| Error::InUse { device: device.name.clone(), why: why.to_owned() };
     let force = match record.kind {
         _ if force || matches!(record.link, LinkState::Over { .. }) => true,
@@ -197,7 +202,13 @@ fn end_without_helper(device: &ListedDevice) {
             .map_or(Ok(()), ublk::Device::remove),
         (DeviceKind::Nvme, _) => nvme::disconnect(&device.record.order),
         (_, Some(index)) => Nbd::open().and_then(|nbd| nbd.disconnect(index)),
-        (_, None) => loop_device::lift(path),
+        // While the device is open, its number cannot pass to another volume.
+        (_, None) => {
+            fs::File::open(path).and_then(|_open| match device.is_abandoned_loop_device() {
+                true => loop_device::lift(path),
+                false => Ok(()),
+            })
+        }
     };
     // The device may be gone by now, or its number may have been reused.
     if let Err(error) = gone {

@@ -187,11 +187,8 @@ impl ListedDevice {
     /// Whether the helper has certainly exited, and the kernel has not given the device's number to
     /// something else since.
     pub(crate) fn is_abandoned_loop_device(&self) -> bool {
-        let DeviceRecord { order, device, .. } = &self.record;
-        let backing = sysfs::read(device, "loop/backing_file").unwrap_or_default();
-        let backing = backing.trim_end_matches(" (deleted)");
-        backing.ends_with(&format!("/holdfast:{}", order.source.volume))
-            && is_locked(&order.source.volume) == Some(false)
+        self.record.has_own_file() == Some(true)
+            && is_locked(&self.record.order.source.volume) == Some(false)
     }
 }
 
@@ -355,6 +352,28 @@ fn is_locked(name: &str) -> Option<bool> {
 }
 
 impl DeviceRecord {
+    /// Returns whether the device is a loop device over this volume, or `None` if it has no file.
+    fn has_own_file(&self) -> Option<bool> {
+        let backing = sysfs::read(&self.device, "loop/backing_file").ok()?;
+        let backing = backing.trim_end_matches(" (deleted)");
+        Some(backing.ends_with(&format!("/holdfast:{}", self.order.source.volume)))
+    }
+
+    /// Returns whether the device is gone, and the kernel has given its number to another one. Its path
+    /// and its mounts then belong to somebody else.
+    pub(crate) fn is_reused(&self, helper_lives: bool) -> bool {
+        let has_taken =
+            |other: Self| other.device == self.device && lives(&other.order.source.volume);
+        match self.kind {
+            DeviceKind::Nvme => nvme::is_reused(self),
+            _ if helper_lives => false,
+            DeviceKind::Fuse => self.has_own_file() == Some(false),
+            DeviceKind::Nbd | DeviceKind::Ublk => records()
+                .filter(|other| other.order.source.volume != self.order.source.volume)
+                .any(has_taken),
+        }
+    }
+
     /// Atomically replaces the record in the registry.
     pub(crate) fn publish(&self) -> io::Result<()> {
         let volume = &self.order.source.volume;
@@ -376,7 +395,7 @@ pub fn find(volume: &str) -> Option<ListedDevice> {
     let helper_lives = lives(volume);
     let plain = luks::plain(&record);
     let mounted = mountinfo::of_device(plain.as_ref().unwrap_or(&record.device));
-    let is_own = plain.is_some() || !nvme::is_reused(&record);
+    let is_own = plain.is_some() || !record.is_reused(helper_lives);
     let mounted = mounted.into_iter().filter(|_| is_own).map(|mount| mount.dir).collect();
     Some(ListedDevice { name: name_of(volume), record, helper_lives, mounted, plain })
 }

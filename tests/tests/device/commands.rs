@@ -153,3 +153,25 @@ fn identical_attaches_at_the_same_time_all_succeed_and_mount_once() {
         assert_eq!(table.matches(mount.to_str().unwrap()).count(), 1);
     });
 }
+
+/// Other tests take loop devices too, so this edits the record instead of waiting for its number.
+#[test]
+fn the_record_of_a_removed_device_does_not_end_the_next_user_of_its_number() {
+    on_nodes(|cluster| {
+        let [gone, next] = ["gone", "next"].map(|name| volume(cluster, name, "16MiB"));
+        let mount = cluster.root().join("mount");
+        let args = ["--kind", "fuse", "--mount", mount.to_str().unwrap()];
+        let old = Device::attach(cluster, 0, &gone, &args[..2]).unwrap();
+        let new = Device::attach(cluster, 0, &next, &args).unwrap();
+        let (mut record, helper) = (old.listed().unwrap(), old.helper().unwrap());
+        tools::succeed(&mut command!("kill", helper.to_string())).unwrap();
+        processes::wait_gone(&[helper], std::time::Duration::from_secs(30)).unwrap();
+        record["device"] = new.listed().unwrap()["device"].clone();
+        std::fs::write(format!("/run/holdfast/device/{gone}.json"), record.to_string()).unwrap();
+
+        old.detach().unwrap();
+        assert!(mount.join("lost+found").exists(), "the other volume was unmounted");
+        std::fs::write(mount.join("file"), "holdfast").unwrap();
+        new.detach().unwrap();
+    });
+}
