@@ -87,6 +87,9 @@ fn a_restored_node_deletes_the_volumes_that_were_deleted_since_its_image() {
         });
     };
     create_with_sevens(cluster, "old");
+    // A write needs only two replicas, and the image must have the third.
+    let is_created = |line: &str| line.contains("replica created") && line.contains("name=old");
+    soon("the third replica", || cluster.log(2).lines().any(is_created));
     let image = restart(cluster, 2..3, || cluster.image(2, true).unwrap());
     cluster.run_at(0, "volume delete old");
     holds_only_demo();
