@@ -131,7 +131,8 @@ fn a_device_keeps_its_number_while_it_is_formatted() {
         std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)).unwrap();
         attach.env("PATH", format!("{}:{}", dir.display(), std::env::var("PATH").unwrap()));
         tools::succeed(&mut attach).unwrap_err();
-        cluster.try_cli(0, &["device", "detach", &name, "--force"]).unwrap();
+        tools::succeed(&mut command!(attach.get_program(), "device", "detach", &name, "--force"))
+            .unwrap();
         let owner = std::fs::read_to_string(owner).unwrap();
         assert!(owner.contains("formatting or mounting it"), "{owner}");
         assert!(owner.contains(&format!("holdfast:{name}")), "mkfs would have formatted {owner:?}");
@@ -148,7 +149,7 @@ fn identical_attaches_at_the_same_time_all_succeed_and_mount_once() {
             [(); 3].map(|()| threads.spawn(|| cluster.cli(0, &words))).map(|it| it.join().unwrap())
         });
         let table = std::fs::read_to_string("/proc/self/mounts").unwrap();
-        cluster.try_cli(0, &["device", "detach", &name, "--force"]).unwrap();
+        Device::attach(cluster, 0, &name, &words[3..5]).unwrap().detach().unwrap();
         assert!(results.iter().all(Result::is_ok), "{results:?}");
         assert_eq!(table.matches(mount.to_str().unwrap()).count(), 1);
     });
