@@ -37,7 +37,8 @@ fn nodes_without_the_key_store_rebuild_and_scrub_ciphertext() {
     soon("a new replica", || {
         let volume = rig.run_json("volume show demo");
         let mut ids = items(&volume["replicas"]).map(|it| it["id"].to_string());
-        volume["health"]["state"] == "healthy"
+        // Once its maintenance ends, a volume whose key no node has is in danger.
+        items(&volume["replicas"]).all(|it| it["voter"] == true && it["ready"] == true)
             && ids.len() == 3
             && ids.any(|id| !before.contains(&id))
     });
