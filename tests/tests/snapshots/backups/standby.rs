@@ -2,14 +2,19 @@
 
 use super::{KEY, cluster_with_store, has, moment, number, second_cluster};
 use crate::snapshots::rig::{BYTES, CliCluster, MIB, nodes};
-use holdfast_tests::small_disk::SmallDisk;
+use holdfast_testkit::Wait;
+use holdfast_tests::{cluster::COME_UP_MAX, small_disk::SmallDisk};
 use jiff::Timestamp;
-use std::fs;
+use std::{fs, time::Duration};
 
 /// Waits until the only standby has every write from before `at`.
 #[track_caller]
 pub(super) fn wait_for_standby(rig: &CliCluster, at: Timestamp) {
-    rig.until("standby list", |all| all[0]["until_ms"].as_i64() >= Some(at.as_millisecond()));
+    // If the last write was shipped before `at`, only the next heartbeat covers that time.
+    const HEARTBEAT: Duration = Duration::from_mins(1);
+    Wait::new(HEARTBEAT + COME_UP_MAX, 50).until("the standby", || {
+        rig.show("standby list")[0]["until_ms"].as_i64() >= Some(at.as_millisecond())
+    });
 }
 
 #[test]
