@@ -217,6 +217,8 @@ counts! {
     pulls_by_slots,
     /// Fetched slots of which only the changed blocks were sent.
     slots_patched,
+    /// Reads of catch-ups and comparisons that reported a corrupt block.
+    copies_corrupt,
     /// Appends that were rejected because their predecessor did not match.
     mismatches,
     /// Writes acknowledged.

@@ -2,8 +2,8 @@
 //! verified against its checksum before it is returned.
 //!
 //! As in any read, data may move between the lookup and the read, so a mismatch restarts the whole
-//! lookup. A block is reported as corrupt if it fails twice with the same location and checksum, or
-//! if the retries run out.
+//! lookup, with a smaller batch. A block is reported as corrupt if it fails twice with the same
+//! location and checksum, or if the retries run out.
 
 use crate::disk_store::{
     Event, ReadError, Tag,
@@ -21,7 +21,7 @@ use crate::disk_store::{
 };
 use crate::store::MapId;
 use holdfast_io::{Buf, DiskError, Op, OpResult};
-use holdfast_types::{BLOCK_BYTES, SlotNo, block_crc};
+use holdfast_types::{BLOCK_BYTES, SLOT_BYTES, SlotNo, block_crc};
 use holdfast_wal::Ring;
 use holdfast_wire::{BYTES_PER_REQUEST, Refusal};
 use slab::Slab;
@@ -143,6 +143,9 @@ impl Copier<'_> {
             }
             CopyKind::Records(_) => (false, COPY_BYTES_MAX),
         };
+        // A batch that takes longer than an apply pass would find moved data in every attempt.
+        let bytes =
+            (bytes.min(self.pacer.batch_bytes_max()) >> task.retries).max(bytes.min(SLOT_BYTES));
         task.grant = if is_paced { self.pacer.grant(bytes) } else { Grant { start_ms: 0, bytes } };
         match self.pacer.is_due(task.grant) {
             true => self.resume_copy(number),
@@ -172,7 +175,9 @@ impl Copier<'_> {
             CopyKind::Digest(digest) => {
                 self.look_up_digest(replica_no, digest, runs, task.grant.bytes)
             }
-            CopyKind::Records(records) => Ok(self.look_up_records(replica_no, records, runs)),
+            CopyKind::Records(records) => {
+                Ok(self.look_up_records(replica_no, records, runs, task.grant.bytes))
+            }
         };
         let missing = match looked {
             Ok(missing) => missing,

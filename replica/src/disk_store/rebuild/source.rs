@@ -7,7 +7,6 @@
 
 use crate::disk_store::{
     Event, ReadError, Tag,
-    api::COPY_BYTES_MAX,
     read::copy_run::{CopyRun, add_block},
     read::view::{SlotItem, ViewError},
     rebuild::copy::{Copier, CopyKind},
@@ -305,6 +304,7 @@ impl Copier<'_> {
         replica_no: ReplicaNo,
         records: &mut RecordsTask,
         runs: &mut Vec<CopyRun>,
+        bytes_max: usize,
     ) -> Option<SlotNo> {
         let log = &self.replicas.get(replica_no)?.log;
         let mut lsn = records.from;
@@ -330,7 +330,7 @@ impl Copier<'_> {
                 LogOp::Resize { blocks } => RecordOp::Resize { blocks: *blocks },
             };
             let number = records.items.len();
-            if number >= EXAMINED_MAX || number > 0 && bytes > COPY_BYTES_MAX {
+            if number >= EXAMINED_MAX || number > 0 && bytes > bytes_max {
                 break;
             }
             match &record.op {

@@ -9,7 +9,7 @@
 
 use super::{PROBE_EVERY_MS, PROBE_MS, reference::ReferenceLatency};
 use holdfast_types::SLOT_BYTES;
-use holdfast_wire::ClientLoad;
+use holdfast_wire::{BYTES_PER_REQUEST, ClientLoad};
 use std::collections::VecDeque;
 
 /// The guaranteed rate in bytes per second, so that a busy disk still regains its redundancy.
@@ -29,6 +29,9 @@ const CREDIT_US: u64 = 3000;
 /// The longest delay that the pacer compensates for. If small transfers complete too slowly, the
 /// pacer enlarges them to sustain the guaranteed rate.
 const LATE_US_MAX: u64 = 100_000;
+
+/// A batch of transfers fills a short queue at most this many times.
+const QUEUES_PER_BATCH: usize = 4;
 
 /// What is known about the disk's clients.
 #[derive(Clone, Copy, Debug)]
@@ -114,6 +117,11 @@ impl BackgroundPacer {
     /// Returns whether a transfer may start beside others of this `depth`, in units of work.
     pub(crate) fn has_room(&self, depth: usize) -> bool {
         self.depth_max.is_none_or(|most| depth < most)
+    }
+
+    /// Returns the most that one batch of transfers may read, so that a short queue passes it soon.
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        self.depth_max.map_or(usize::MAX, |depth| depth * QUEUES_PER_BATCH * BYTES_PER_REQUEST)
     }
 
     /// Schedules a transfer of up to `bytes_max`. Transfers start in the order of their grants.

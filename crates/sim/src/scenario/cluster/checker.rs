@@ -22,7 +22,7 @@ use holdfast_engine::{
     shard::AttachedVolumeNo,
 };
 use holdfast_meta::StripeRef;
-use holdfast_replica::{DiskStore, Event, VolumeReport};
+use holdfast_replica::{DiskStore, Event, ReadError, VolumeReport};
 use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, ReplicaId, StripeId};
 use holdfast_wire::{FromReplica, Record, RecordOp};
 use std::collections::BTreeMap;
@@ -372,6 +372,11 @@ impl World {
         event: &Event,
     ) -> Result<(), Violation> {
         match event {
+            Event::SourceSlots { result: Err(ReadError::Corrupt { .. }), .. }
+            | Event::SourceRecords { result: Err(ReadError::Corrupt { .. }), .. }
+            | Event::Digest { result: Err(ReadError::Corrupt { .. }), .. } => {
+                self.counters.copies_corrupt += 1;
+            }
             Event::Ack(ack) => {
                 let Some(index) = self.volume_on(ack.stripe, (node, at)) else {
                     return Ok(());

@@ -192,6 +192,8 @@ impl World {
         let rates = self.rates(|world| world.run_until(end_ns, |_| false).map(drop))?;
         let what = if let Some(member) = self.members().find(|member| member.slow) {
             format!("after a crash, an equal disk counts as slow: {member:?}")
+        } else if self.counters.copies_corrupt > 0 {
+            "a source reports an intact block as corrupt".to_owned()
         } else if rates.iter().sum::<u64>() * 100 < best * CRASH_KEPT_PERCENT {
             format!("after a crash, the rates are {rates:?}, after a total of {best}")
         } else {
