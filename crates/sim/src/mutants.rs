@@ -4,17 +4,18 @@
 //! A mutant is enabled per thread and changes one decision. Its [`MutantCase`] names one scenario
 //! and one invariant. Seeds in which another invariant or an assertion fails first do not count.
 
+mod seeds;
 mod table;
 
+pub use seeds::Seeds;
 pub use table::{CASES, TESTED_ELSEWHERE};
 
 use crate::{invariants::Invariant, runs::Scenario, trace::Trace};
 use holdfast_types::mutant::{self, Mutant};
 use std::{collections::BTreeMap, panic::AssertUnwindSafe};
 
-/// A mutant, the scenario and the invariant that must catch it, and a seed in which the mutant was
-/// caught.
-pub type MutantCase = (Mutant, Scenario, Invariant, u64);
+/// A mutant, and the scenario and the invariant that must catch it.
+pub type MutantCase = (Mutant, Scenario, Invariant);
 
 /// Returns the number of seeds within which a scenario must catch each mutant. They take minutes at
 /// most.
@@ -55,21 +56,24 @@ pub fn run_mutated(mutant: Mutant, scenario: Scenario, seed: u64) -> Option<(Det
     }
 }
 
-/// Returns a seed that catches the mutant. The recorded seed is tried first, so an outdated one
-/// only costs time.
+/// Returns whether the mutant violates its invariant in this seed.
 #[must_use]
-pub fn catching_seed(&(mutant, scenario, invariant, recorded): &MutantCase) -> Option<u64> {
-    let others = (0..seeds_max(scenario)).filter(|seed| *seed != recorded);
-    std::iter::once(recorded).chain(others).find(|seed| {
-        run_mutated(mutant, scenario, *seed).is_some_and(|(how, _)| how == Detection::As(invariant))
-    })
+pub fn is_caught(&(mutant, scenario, invariant): &MutantCase, seed: u64) -> bool {
+    run_mutated(mutant, scenario, seed).is_some_and(|(how, _)| how == Detection::As(invariant))
+}
+
+/// Searches for a seed that catches the mutant, and starts with the `recorded` one.
+#[must_use]
+pub fn catching_seed(case: &MutantCase, recorded: Option<u64>) -> Option<u64> {
+    let others = (0..seeds_max(case.1)).filter(|seed| Some(*seed) != recorded);
+    recorded.into_iter().chain(others).find(|seed| is_caught(case, *seed))
 }
 
 /// Returns the table for `docs/development/mutants.md`.
 #[must_use]
 pub fn table() -> String {
     let mut rows = BTreeMap::<_, Vec<_>>::new();
-    for (mutant, scenario, invariant, _) in CASES {
+    for (mutant, scenario, invariant) in CASES {
         rows.entry((scenario.to_string(), invariant)).or_default().push(format!("`{mutant:?}`"));
     }
     let mut table = String::from("| Scenario | Invariant | Mutants |\n|---|---|---|\n");

@@ -1,9 +1,9 @@
-//! Checks that each mutant is caught by its designated invariant within its seed budget. `seeds.rs`
+//! Checks that each mutant is caught by its designated invariant in its recorded seed. `seeds.rs`
 //! checks that the scenarios pass without mutants.
 #![cfg(feature = "mutants")]
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use holdfast_sim::mutants::{CASES, TESTED_ELSEWHERE, catching_seed, table};
+use holdfast_sim::mutants::{CASES, MutantCase, Seeds, TESTED_ELSEWHERE, is_caught, table};
 use holdfast_types::mutant::{self, Mutant};
 use std::{fs, path::Path};
 
@@ -13,18 +13,17 @@ fn read(path: &str) -> String {
 
 #[test]
 fn every_mutant_is_caught_by_the_invariant_that_it_breaks() {
+    let seeds = Seeds::load().unwrap();
     // Mutants often make the code under test panic, so panic messages are suppressed.
     std::panic::set_hook(Box::new(|_| {}));
-    let mut survivors = Vec::new();
-    for case @ (mutant, .., recorded) in CASES {
-        match catching_seed(case) {
-            Some(seed) if seed == *recorded => {}
-            Some(seed) => println!("{mutant:?}: replace seed {recorded} with {seed} in table.rs"),
-            None => survivors.push(mutant),
-        }
-    }
+    let survives = |case: &&MutantCase| !seeds.of(case.0).is_some_and(|seed| is_caught(case, seed));
+    let survivors: Vec<Mutant> = CASES.iter().filter(survives).map(|case| case.0).collect();
     let _ = std::panic::take_hook();
-    assert!(survivors.is_empty(), "survived: {survivors:?}");
+    assert!(
+        survivors.is_empty(),
+        "The recorded seeds do not catch {survivors:?}. This command searches for others:\n\
+         cargo run -p holdfast-sim --features mutants --example hunt"
+    );
 }
 
 #[test]
