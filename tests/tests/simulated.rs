@@ -77,10 +77,27 @@ fn a_volume_survives_overlapping_faults() {
     );
 }
 
-#[test]
-fn the_trash_and_the_bucket_keep_what_the_model_expects() {
-    for event in [Event::Scarcity, Event::BootedImage, Event::RestoredImages] {
+mod the_trash_and_the_bucket_keep_what_the_model_expects {
+    use super::{Event, assert_passes, scenario, simulator};
+
+    #[track_caller]
+    fn check(event: Event) {
         assert_passes(&simulator(None).run(&scenario(1, event, &[])).unwrap(), "compared");
+    }
+
+    #[test]
+    fn when_space_is_scarce() {
+        check(Event::Scarcity);
+    }
+
+    #[test]
+    fn when_an_image_boots() {
+        check(Event::BootedImage);
+    }
+
+    #[test]
+    fn when_images_are_restored() {
+        check(Event::RestoredImages);
     }
 }
 
@@ -102,7 +119,6 @@ mod proofs {
         Event, Mutant, Sickness, assert_caught, assert_passes, assert_repeats, scenario, simulator,
         with_tenants,
     };
-    use clap::ValueEnum as _;
 
     #[test]
     fn a_secure_campaign_among_faults_repeats_exactly() {
@@ -155,16 +171,37 @@ mod proofs {
         });
     }
 
-    #[test]
-    fn each_quiet_fault_has_the_pauses_and_reports_of_the_manual() {
-        // With these seeds, clients write under most faults, and the hung metadata store is the leader's.
-        const FIRST_SEED: u64 = 1560;
-        let quiet = Sickness::value_variants().iter().filter(|it| it.can_be_quiet(true));
-        let simulator = simulator(None);
-        // Upkeep can end a campaign after any fault, so each has its own.
-        for (seed, kind) in (FIRST_SEED..).zip(quiet) {
-            let run = simulator.run(&scenario(seed, Event::QuietFaults, &[*kind])).unwrap();
-            assert_passes(&run, "1 quiet faults");
+    mod each_quiet_fault_has_the_pauses_and_reports_of_the_manual {
+        use super::{Event, Sickness, assert_passes, scenario, simulator};
+        use clap::ValueEnum as _;
+
+        /// Checks every third kind of fault, so that no test comes near the runner's time limit.
+        #[track_caller]
+        fn check_from(first: usize) {
+            // With these seeds, clients write under most faults, and the hung metadata store is the leader's.
+            const FIRST_SEED: u64 = 1560;
+            let quiet = Sickness::value_variants().iter().filter(|it| it.can_be_quiet(true));
+            let simulator = simulator(None);
+            // Upkeep can end a campaign after any fault, so each has its own.
+            for (seed, kind) in (FIRST_SEED..).zip(quiet).skip(first).step_by(3) {
+                let run = simulator.run(&scenario(seed, Event::QuietFaults, &[*kind])).unwrap();
+                assert_passes(&run, "1 quiet faults");
+            }
+        }
+
+        #[test]
+        fn first_third() {
+            check_from(0);
+        }
+
+        #[test]
+        fn second_third() {
+            check_from(1);
+        }
+
+        #[test]
+        fn last_third() {
+            check_from(2);
         }
     }
 

@@ -3,6 +3,15 @@
 use super::root;
 use std::fs;
 
+/// Returns the attributes of the function `name`, or of the first test in the module `name`.
+fn attributes_of<'a>(name: &str, source: &'a str) -> Option<&'a str> {
+    let before = match source.split_once(&format!("mod {name} {{")) {
+        Some((_, module)) => module.split_once("() {")?.0,
+        None => source.split_once(&format!("fn {name}()"))?.0,
+    };
+    before.rsplit("\n\n").next()
+}
+
 #[test]
 fn every_wait_names_a_test_that_exists() {
     let page = fs::read_to_string(root().join("docs/development/waits.md")).unwrap();
@@ -17,8 +26,7 @@ fn every_wait_names_a_test_that_exists() {
             let file = rest.split_once(')').expect(row).0;
             let source =
                 fs::read_to_string(root().join("docs/development").join(file)).expect(file);
-            let before = source.split_once(&format!("fn {name}()")).expect(name).0;
-            let attributes = before.rsplit("\n\n").next().unwrap();
+            let attributes = attributes_of(name, &source).expect(name);
             let is_test = attributes.contains("#[test]") || attributes.contains("#[tokio::test");
             assert!(is_test && !attributes.contains("#[ignore"), "{name} is not a test that runs");
         }
