@@ -155,9 +155,10 @@ impl DiskStore {
         let pass = self.pace().activity();
         self.scheduler.tick(now_ms, self.clock.clients.is_recent(), pass);
         let is_applying = !self.apply_pass.is_idle() && !self.clock.is_quiet();
-        self.apply_pass.backlog.tick(pass.is_pressed, is_applying);
+        let is_paced = self.journal.wal_queue.is_paced();
+        self.apply_pass.backlog.tick(pass.is_pressed, is_applying, is_paced);
         if let Some(throttle) = &mut self.apply_pass.throttle {
-            throttle.tick(self.journal.wal_queue.is_paced());
+            throttle.tick(is_paced);
         }
         self.health.full.tick(now_ms);
         self.log_migration.tick(now_ms);

@@ -4,7 +4,7 @@
 //! - A pass frees its part of the log only at its end, and a crash repeats it. A large backlog is
 //!   therefore applied in *steps*, each of which is a pass over the oldest part of the log.
 //! - A large backlog merges more writes, but is read back. Under a sustained load of large writes that
-//!   hardly merge, passes therefore keep it *in the cache*, for as long as that is faster.
+//!   hardly merge, passes therefore keep it *in the cache*, unless that slows the writers down.
 
 use crate::disk_store::{apply::throttle::UNPACED_BYTES_MAX, token::IoPurpose};
 use holdfast_types::BLOCK_BYTES;
@@ -27,8 +27,13 @@ const LIMIT_PER_CACHE_BYTE: u64 = 2;
 /// While the backlog shrinks towards the cache, the limit is this percentage of it. A pass then admits
 /// about three quarters of what it applies.
 const SHRINKING_PERCENT: u64 = 190;
-/// The rate with a cached backlog is judged after this many ticks.
+/// The rate with a cached backlog is measured over at least this many ticks.
 const TRIAL_TICKS: u64 = 50;
+/// A measurement is slow below this percentage of the rate with a large backlog.
+const KEPT_PERCENT: u64 = 95;
+/// The trial fails after this many slow measurements in a row. A single one may include the end of
+/// the shrinking, or a change of the load.
+const SLOW_MEASUREMENTS: u32 = 3;
 /// A trial that has failed is repeated after this long. A cached backlog also grows again after this
 /// long, because only a large one shows whether the writes have begun to merge.
 const RETRY_MS: u64 = 30 * 60_000;
@@ -39,6 +44,8 @@ struct PassCost {
     ticks: u64,
     /// The ticks at which writers pressed the pass.
     pressed_ticks: u64,
+    /// The ticks at which records waited for the pass.
+    paced_ticks: u64,
     writes: u64,
     payload_bytes: u64,
     read_bytes: u64,
@@ -64,6 +71,13 @@ impl PassCost {
     fn bytes_per_tick(self) -> u64 {
         self.payload_bytes / self.ticks.max(1)
     }
+
+    /// Whether this store held the writers below the given rate. A low rate alone is no evidence,
+    /// because the clients or the slowest replica set it for all replicas.
+    fn has_paced_below(self, bytes_per_tick: u64) -> bool {
+        self.paced_ticks * 2 >= self.ticks
+            && self.bytes_per_tick() * 100 < bytes_per_tick * KEPT_PERCENT
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +90,8 @@ enum Mode {
         limit: u64,
         /// The rate of the last pass with a large backlog.
         bytes_per_tick_before: u64,
+        /// The number of slow measurements since the last one that was not.
+        slow: u32,
         until_ms: u64,
     },
 }
@@ -139,8 +155,9 @@ impl Backlog {
 
     /// `is_applying` says whether a pass runs beside writers. That counts as pressure on a cached
     /// backlog, whose short passes slow writers down through the drive before they have to hurry.
-    pub(crate) fn tick(&mut self, is_pressed: bool, is_applying: bool) {
+    pub(crate) fn tick(&mut self, is_pressed: bool, is_applying: bool, is_paced: bool) {
         self.cost.ticks += 1;
+        self.cost.paced_ticks += u64::from(is_paced);
         self.cost.pressed_ticks += u64::from(is_pressed || is_applying && self.is_cached());
         // A burst after a lull must find the whole log.
         if self.cost.ticks >= TRIAL_TICKS && !self.cost.is_sustained() && self.is_cached() {
@@ -168,15 +185,17 @@ impl Backlog {
                     && cost.reads_back() =>
             {
                 let (bytes_per_tick_before, until_ms) = (cost.bytes_per_tick(), now_ms + RETRY_MS);
-                Mode::Cached { limit: u64::MAX, bytes_per_tick_before, until_ms }
+                Mode::Cached { limit: u64::MAX, bytes_per_tick_before, slow: 0, until_ms }
             }
             Mode::Cached { until_ms, .. } if now_ms >= until_ms || !cost.suits_the_cache() => {
                 Mode::WriteBack { until_ms: 0 }
             }
-            Mode::Cached { limit, bytes_per_tick_before, .. }
-                if limit == self.cached_limit && cost.bytes_per_tick() < bytes_per_tick_before =>
-            {
-                Mode::WriteBack { until_ms: now_ms + RETRY_MS }
+            Mode::Cached { limit, bytes_per_tick_before, slow, until_ms } => {
+                let is_slow = !self.is_shrinking() && cost.has_paced_below(bytes_per_tick_before);
+                match if is_slow { slow + 1 } else { 0 } {
+                    SLOW_MEASUREMENTS => Mode::WriteBack { until_ms: now_ms + RETRY_MS },
+                    slow => Mode::Cached { limit, bytes_per_tick_before, slow, until_ms },
+                }
             }
             mode => mode,
         };
@@ -189,13 +208,13 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Runs a pass of ten seconds over writes of 16 KiB, which are read back unless they are cached.
-    fn pass(backlog: &mut Backlog, is_pressed: bool, is_applying: bool) {
-        backlog.begin_pass(0.4, 40 * MIB);
+    /// Runs a pass over 16 MiB in writes of 16 KiB, which are read back unless they are cached.
+    fn pass(backlog: &mut Backlog, charge_mib: u64, ticks: u64, tick: impl Fn(&mut Backlog)) {
+        backlog.begin_pass(0.4, charge_mib * MIB);
         backlog.count_writes((1024, 4096));
         backlog.count_io(IoPurpose::ApplyWrite, 16 << 20);
         backlog.count_io(IoPurpose::ApplyRead, if backlog.is_cached() { 0 } else { 16 << 20 });
-        (0..100).for_each(|_| backlog.tick(is_pressed, is_applying));
+        (0..ticks).for_each(|_| tick(backlog));
         backlog.end_pass(0);
     }
 
@@ -205,8 +224,24 @@ mod tests {
         for (is_pressed, is_applying, is_cached) in
             [(false, true, false), (true, true, true), (false, true, true), (false, false, false)]
         {
-            pass(&mut backlog, is_pressed, is_applying);
+            pass(&mut backlog, 40, 100, |it| it.tick(is_pressed, is_applying, false));
             assert_eq!(backlog.is_cached(), is_cached, "{is_pressed}, {is_applying}");
+        }
+    }
+
+    #[test]
+    fn a_backlog_leaves_the_cache_only_if_it_keeps_pacing_writers_to_a_lower_rate() {
+        // The charge in MiB, the ticks for the same writes, and whether the writers are paced.
+        let (shrinking, as_fast) = ((200, 130, true), (40, 102, true));
+        let (slow, slow_elsewhere) = ((40, 130, true), (40, 130, false));
+        for (third, stays) in
+            [(shrinking, true), (as_fast, true), (slow_elsewhere, true), (slow, false)]
+        {
+            let mut backlog = Backlog::new(64 * MIB);
+            for (charge_mib, ticks, is_paced) in [(200, 100, true), slow, slow, third] {
+                pass(&mut backlog, charge_mib, ticks, |it| it.tick(true, true, is_paced));
+            }
+            assert_eq!(backlog.is_cached(), stays, "{third:?}");
         }
     }
 }

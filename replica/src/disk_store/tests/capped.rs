@@ -86,6 +86,22 @@ fn sustained_large_writes_are_not_read_back() {
     }
 }
 
+/// Another replica may limit the writer at any time, for example while its own backlog shrinks. A
+/// lower depth has the same effect on this store.
+#[test]
+fn a_backlog_stays_cached_although_its_writer_slows_down_for_a_while() {
+    for (blocks, fast_s, depth) in [(8, 4.0, 1), (8, 12.0, 1), (4, 8.0, 2)] {
+        let mut store = CappedStore::new(1, CLOUD, 160, 24 * MIB);
+        let load = Load { depth: 16, blocks };
+        store.run(load, fast_s);
+        store.run(Load { depth, blocks }, 12.0);
+        store.run(load, 10.0);
+        let outcome = store.run(load, 4.0);
+        let moved = outcome.moved_bytes as f64 / (outcome.writes * blocks * 4096) as f64;
+        assert!(moved <= 2.3, "{blocks} blocks, slow after {fast_s} s: {moved} times their size");
+    }
+}
+
 #[test]
 fn a_drive_reports_its_rate_its_pacing_and_a_stall() {
     let mut store = CappedStore::new(1, CLOUD, 96, 4 * MIB);
