@@ -41,14 +41,36 @@ impl Disks {
         Ok((Mounted::new(device, &mount)?, mount.join("database")))
     }
 
-    /// Returns the requests and the bytes of the first node's disk, for reads and writes together.
-    pub(super) fn traffic(&self) -> Result<(f64, f64)> {
-        let name = self.drives[0].device.path().file_name().unwrap_or_default();
+    pub(super) fn traffic(&self) -> Result<[Traffic; 3]> {
+        let [a, b, c] = self.drives.each_ref().map(Traffic::of);
+        Ok([a?, b?, c?])
+    }
+
+    /// Returns the highest traffic of a node's disk since `before`. That disk limits the writers.
+    pub(super) fn busiest_since(&self, before: [Traffic; 3]) -> Result<Traffic> {
+        let pairs = self.traffic()?.into_iter().zip(before);
+        Ok(pairs.fold(Traffic::default(), |most, (now, then)| Traffic {
+            requests: most.requests.max(now.requests - then.requests),
+            bytes: most.bytes.max(now.bytes - then.bytes),
+        }))
+    }
+}
+
+/// The reads and writes of a disk together.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Traffic {
+    pub(super) requests: f64,
+    pub(super) bytes: f64,
+}
+
+impl Traffic {
+    fn of(drive: &SharedCapDrive) -> Result<Self> {
+        let name = drive.device.path().file_name().unwrap_or_default();
         let stat = std::fs::read_to_string(Path::new("/sys/block").join(name).join("stat"));
         let stat = stat.map_err(Error::io("read the statistics of a drive"))?;
         // The kernel's Documentation/block/stat.rst describes these fields.
         let fields: Vec<f64> = stat.split_whitespace().filter_map(|it| it.parse().ok()).collect();
         let sum = |of: [usize; 2]| of.iter().filter_map(|at| fields.get(*at)).sum::<f64>();
-        Ok((sum([0, 4]), sum([2, 6]) * 512.0))
+        Ok(Self { requests: sum([0, 4]), bytes: sum([2, 6]) * 512.0 })
     }
 }

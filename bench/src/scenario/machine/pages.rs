@@ -42,10 +42,11 @@ fn sustained(options: &Options, disks: &Disks, block_kib: u64, table: &mut Table
     nodes.under_load(VOLUME, 0, job, || {
         passes::end_of_pass_after(nodes, WARM_UP_LENGTHS * options.length())?;
         for _ in 0..options.rounds {
-            let (writes, (_, bytes)) = (nodes.writes(VOLUME)?, disks.traffic()?);
+            let (writes, traffic) = (nodes.writes(VOLUME)?, disks.traffic()?);
             let (began, cpus, mib_before) = (Instant::now(), CpuTicks::now(), log_mib()?);
             passes::end_of_pass_after(nodes, ROUND_LENGTHS * options.length())?;
-            let (writes, bytes) = (nodes.writes(VOLUME)? - writes, disks.traffic()?.1 - bytes);
+            let writes = nodes.writes(VOLUME)? - writes;
+            let bytes = disks.busiest_since(traffic)?.bytes;
             let iops = writes as f64 / began.elapsed().as_secs_f64();
             let per_byte = bytes / (writes * (block_kib << 10)) as f64;
             let growth_mib = log_mib()? - mib_before;
@@ -71,9 +72,9 @@ fn light_writer(options: &Options, disks: &Disks, table: &mut Table) -> Result<(
     let backlog = Length::Requests((BACKLOG_PER_SECOND * options.seconds) as u64);
     Fio::run(Job::small("randwrite", 32), &target, backlog)?;
     nodes.snapshot(VOLUME)?;
-    let (before, began, beside_pass) = (disks.traffic()?.0, Instant::now(), load()?);
+    let (before, began, beside_pass) = (disks.traffic()?, Instant::now(), load()?);
     // This shows that the pass has lasted as long as the writer.
-    let disk_iops = (disks.traffic()?.0 - before) / began.elapsed().as_secs_f64();
+    let disk_iops = disks.busiest_since(before)?.requests / began.elapsed().as_secs_f64();
     table.set_busy(alone.busy_percent.max(beside_pass.busy_percent));
     let medians_us = [&bare, &alone].map(|it| it.latency_us("write", 50.0));
     table.compare("Light writer, p50 µs", &SIDES, &medians_us);
