@@ -154,9 +154,9 @@ impl DiskStore {
         self.clock.tick(now_ms);
         let pass = self.pace().activity();
         self.scheduler.tick(now_ms, self.clock.clients.is_recent(), pass);
-        let is_applying = !self.apply_pass.is_idle() && !self.clock.is_quiet();
+        let is_applying = self.pace().runs_beside_writers();
         let is_paced = self.journal.wal_queue.is_paced();
-        self.apply_pass.backlog.tick(pass.is_pressed, is_applying, is_paced);
+        self.apply_pass.backlog.tick(is_applying, is_paced);
         if let Some(throttle) = &mut self.apply_pass.throttle {
             throttle.tick(is_paced);
         }

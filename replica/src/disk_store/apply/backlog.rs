@@ -14,6 +14,11 @@ const STEP_OF_LOG: f64 = 0.25;
 /// It also covers at most this part of the free space, so that a crash at its end leaves the rest.
 const STEP_OF_FREE: f64 = 0.5;
 
+/// A load is sustained once passes run beside the writers for this percentage of the time. They need
+/// not hurry for that, because the clients or another replica may set a rate that they keep up with.
+const SUSTAINED_PERCENT: u64 = 50;
+/// The load of a cached backlog counts as sustained down to this percentage. Its passes read nothing.
+const STILL_SUSTAINED_PERCENT: u64 = 33;
 /// Writes count as large from this mean number of blocks. Smaller ones are limited by requests, of
 /// which reading back takes few.
 const LARGE_BLOCKS: u64 = 3;
@@ -42,8 +47,8 @@ const RETRY_MS: u64 = 30 * 60_000;
 #[derive(Clone, Copy, Debug, Default)]
 struct PassCost {
     ticks: u64,
-    /// The ticks at which writers pressed the pass.
-    pressed_ticks: u64,
+    /// The ticks at which a pass ran beside writers.
+    applying_ticks: u64,
     /// The ticks at which records waited for the pass.
     paced_ticks: u64,
     writes: u64,
@@ -53,13 +58,8 @@ struct PassCost {
 }
 
 impl PassCost {
-    fn is_sustained(self) -> bool {
-        self.pressed_ticks * 3 >= self.ticks
-    }
-
     fn suits_the_cache(self) -> bool {
-        self.is_sustained()
-            && self.writes > 0
+        self.writes > 0
             && self.payload_bytes >= self.writes * LARGE_BLOCKS * BLOCK_BYTES as u64
             && self.written_bytes * 100 >= self.payload_bytes * UNMERGED_PERCENT
     }
@@ -153,16 +153,20 @@ impl Backlog {
         }
     }
 
-    /// `is_applying` says whether a pass runs beside writers. That counts as pressure on a cached
-    /// backlog, whose short passes slow writers down through the drive before they have to hurry.
-    pub(crate) fn tick(&mut self, is_pressed: bool, is_applying: bool, is_paced: bool) {
+    /// `is_applying` says whether a pass runs beside writers.
+    pub(crate) fn tick(&mut self, is_applying: bool, is_paced: bool) {
         self.cost.ticks += 1;
         self.cost.paced_ticks += u64::from(is_paced);
-        self.cost.pressed_ticks += u64::from(is_pressed || is_applying && self.is_cached());
+        self.cost.applying_ticks += u64::from(is_applying);
         // A burst after a lull must find the whole log.
-        if self.cost.ticks >= TRIAL_TICKS && !self.cost.is_sustained() && self.is_cached() {
+        if self.cost.ticks >= TRIAL_TICKS && self.is_cached() && !self.is_sustained() {
             self.mode = Mode::WriteBack { until_ms: 0 };
         }
+    }
+
+    fn is_sustained(&self) -> bool {
+        let percent = if self.is_cached() { STILL_SUSTAINED_PERCENT } else { SUSTAINED_PERCENT };
+        self.cost.applying_ticks * 100 >= self.cost.ticks * percent
     }
 
     pub(super) fn is_cached(&self) -> bool {
@@ -175,19 +179,17 @@ impl Backlog {
         if self.is_cached() && cost.ticks < TRIAL_TICKS {
             return;
         }
+        let suits_the_cache = self.is_sustained() && cost.suits_the_cache();
         self.cost = PassCost::default();
         let can_shrink = self.cached_limit > UNPACED_BYTES_MAX;
         self.mode = match self.mode {
             Mode::WriteBack { until_ms }
-                if now_ms >= until_ms
-                    && can_shrink
-                    && cost.suits_the_cache()
-                    && cost.reads_back() =>
+                if now_ms >= until_ms && can_shrink && suits_the_cache && cost.reads_back() =>
             {
                 let (bytes_per_tick_before, until_ms) = (cost.bytes_per_tick(), now_ms + RETRY_MS);
                 Mode::Cached { limit: u64::MAX, bytes_per_tick_before, slow: 0, until_ms }
             }
-            Mode::Cached { until_ms, .. } if now_ms >= until_ms || !cost.suits_the_cache() => {
+            Mode::Cached { until_ms, .. } if now_ms >= until_ms || !suits_the_cache => {
                 Mode::WriteBack { until_ms: 0 }
             }
             Mode::Cached { limit, bytes_per_tick_before, slow, until_ms } => {
@@ -219,13 +221,12 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_enters_the_cache_under_pressure_and_stays_while_passes_run() {
+    fn a_backlog_enters_the_cache_when_passes_run_half_of_the_time_and_stays_down_to_a_third() {
         let mut backlog = Backlog::new(64 * MIB);
-        for (is_pressed, is_applying, is_cached) in
-            [(false, true, false), (true, true, true), (false, true, true), (false, false, false)]
+        for (percent, is_cached) in [(45, false), (55, true), (40, true), (30, false), (40, false)]
         {
-            pass(&mut backlog, 40, 100, |it| it.tick(is_pressed, is_applying, false));
-            assert_eq!(backlog.is_cached(), is_cached, "{is_pressed}, {is_applying}");
+            pass(&mut backlog, 40, 100, |it| it.tick(it.cost.ticks < percent, false));
+            assert_eq!(backlog.is_cached(), is_cached, "{percent}");
         }
     }
 
@@ -239,7 +240,7 @@ mod tests {
         {
             let mut backlog = Backlog::new(64 * MIB);
             for (charge_mib, ticks, is_paced) in [(200, 100, true), slow, slow, third] {
-                pass(&mut backlog, charge_mib, ticks, |it| it.tick(true, true, is_paced));
+                pass(&mut backlog, charge_mib, ticks, |it| it.tick(true, is_paced));
             }
             assert_eq!(backlog.is_cached(), stays, "{third:?}");
         }

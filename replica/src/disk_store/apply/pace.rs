@@ -231,10 +231,14 @@ impl ApplyPacer<'_> {
         }
     }
 
+    /// Whether writers are active, and a pass is under way that has not paused for them.
+    pub(crate) fn runs_beside_writers(&self) -> bool {
+        !self.apply_pass.is_idle() && !self.clock.is_quiet() && self.depth() > 0
+    }
+
     /// Whether writers log faster than an unhurried pass applies.
     fn is_pressed_by_writers(&self) -> bool {
-        !self.apply_pass.is_idle()
-            && !self.clock.is_quiet()
+        self.runs_beside_writers()
             && (self.journal.wal_queue.is_paced() || self.depth() >= APPLY_IN_FLIGHT_MAX / 4)
     }
 

@@ -86,6 +86,19 @@ fn sustained_large_writes_are_not_read_back() {
     }
 }
 
+/// The clients or the slowest replica may set a rate at which this store keeps up without hurrying.
+#[test]
+fn large_writes_that_keep_passes_running_are_not_read_back() {
+    for (blocks, depth, latency_us) in [(4, 3, 2000), (8, 2, 2000), (4, 4, 4000)] {
+        let mut store = CappedStore::new(1, Caps { latency_us, ..CLOUD }, 160, 24 * MIB);
+        let load = Load { depth, blocks };
+        store.run(load, 20.0);
+        let outcome = store.run(load, 6.0);
+        let percent = outcome.read_bytes * 100 / (outcome.writes * blocks * 4096);
+        assert!(percent <= 5, "{load:?} at {latency_us} µs: {percent} % are read back");
+    }
+}
+
 /// Another replica may limit the writer at any time, for example while its own backlog shrinks. A
 /// lower depth has the same effect on this store.
 #[test]

@@ -35,6 +35,7 @@ pub(super) struct Load {
 pub(super) struct Outcome {
     pub(super) writes: u64,
     pub(super) moved_bytes: u64,
+    pub(super) read_bytes: u64,
     /// The latency of each write, in ascending order.
     latencies_us: Vec<u64>,
 }
@@ -133,6 +134,7 @@ impl CappedStore {
                 _ => 0,
             };
             outcome.moved_bytes += bytes;
+            outcome.read_bytes += if matches!(op, Op::Read { .. }) { bytes } else { 0 };
             let start_us = self.now_us.max(self.spent_us.0).max(self.spent_us.1);
             self.spent_us.0 = start_us + SECOND / self.caps.requests_per_s;
             // The allowance of bytes accumulates for a tenth of a second.
