@@ -122,6 +122,8 @@ pub(crate) struct DriveMeter {
     reads: Lane,
     /// The recent time in which reads of clients or transfers were in flight.
     reading_ms: f64,
+    /// The recent time for which the reads of clients have waited, summed over those reads.
+    waited_ms: f64,
     /// The reads that were queued at some time and have not completed, and how long ago that was. A
     /// rate from before an overload would understate this wait.
     watched: (usize, u64),
@@ -182,6 +184,7 @@ impl DriveMeter {
         self.all.sample(queue.operations > 0, step_ms);
         self.reads.sample(queue.reads > 0, step_ms);
         self.reading_ms += if queue.reads + queue.transfers > 0 { step_ms as f64 } else { 0.0 };
+        self.waited_ms += queue.reads as f64 * step_ms as f64;
         self.watched = match self.watched.0.min(queue.reads) {
             0 => (queue.reads, 0),
             left => (left, self.watched.1 + step_ms),
@@ -206,6 +209,7 @@ impl DriveMeter {
             &mut self.all.busy_ms,
             &mut self.reads.busy_ms,
             &mut self.reading_ms,
+            &mut self.waited_ms,
         ] {
             age(value, DECAY);
         }
@@ -249,9 +253,12 @@ impl DriveMeter {
             ..STALL_MS => self.all.busy_ms / units.max(1.0),
             _ => silent_ms as f64,
         };
-        let read_ms =
-            self.reads.busy_ms / (self.recent_reads + self.completed_reads as f64).max(1.0);
-        let read_delay_ms = (self.queue.reads as f64 * read_ms).max(self.watched.1 as f64);
+        // A drive whose allowance is refilled in steps has no queue for a while after each step. As
+        // long as more than one read waits on average, the delay is therefore at least their mean wait.
+        let queued_ms = if self.waited_ms > work.ms { self.waited_ms } else { 0.0 };
+        let waits_ms = queued_ms.max(self.queue.reads as f64 * self.reads.busy_ms);
+        let reads = (self.recent_reads + self.completed_reads as f64).max(1.0);
+        let read_delay_ms = (waits_ms / reads).max(self.watched.1 as f64);
         DriveReport {
             service_us: (service_ms * 1000.0) as u32,
             read_delay_us: (read_delay_ms * 1000.0) as u32,

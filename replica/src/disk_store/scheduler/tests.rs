@@ -194,6 +194,29 @@ fn reads_raise_no_peak_and_explain_few_writes_only_if_they_queue() {
     }
 }
 
+/// A cgroup lets a tenth of a second's reads pass at once, and then none. A slow CPU spreads them out.
+#[test]
+fn a_cap_that_is_refilled_in_steps_shows_in_every_report_until_the_load_ends() {
+    for passing_ms in [10, 30, 50] {
+        let mut disk = DriveScheduler::default();
+        for now_ms in 1..=4000 {
+            let (is_loaded, is_passing) = (now_ms <= 3000, now_ms % 100 < passing_ms);
+            for _ in 0..if is_loaded && is_passing { 300 / passing_ms } else { 0 } {
+                disk.meter.completed(4096, Direction::ClientRead);
+            }
+            let reads = if is_loaded && !is_passing { 16 } else { 0 };
+            disk.meter.sample(now_ms, Queue { operations: reads, reads, ..Queue::default() });
+            if now_ms % 100 == 0 {
+                disk.tick(now_ms, true, PassActivity::default());
+            }
+            let delay_us = disk.describe().read_delay_us;
+            let is_due = (1000..=3000).contains(&now_ms);
+            assert!(!is_due || delay_us >= 1000, "{passing_ms}: {delay_us} µs at {now_ms} ms");
+        }
+        assert_eq!(disk.describe().read_delay_us, 0, "{passing_ms}");
+    }
+}
+
 #[test]
 fn no_report_overflows() {
     let mut disk = DriveScheduler::default();
