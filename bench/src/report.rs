@@ -37,13 +37,6 @@ pub(crate) struct Machine {
     pub(crate) commit: String,
 }
 
-impl Machine {
-    /// Names what must be equal in measurements that are presented together.
-    pub(crate) fn origin(&self) -> String {
-        format!("commit {} on {}", self.commit, self.host)
-    }
-}
-
 impl Measurement {
     pub(crate) fn markdown(&self) -> String {
         let (table, file_system) = (self.table.markdown(), &self.machine.file_system);
@@ -90,7 +83,8 @@ impl Report {
         for (measurement, number) in self.measurements.iter().zip(1..) {
             let Measurement { name, machine, table, .. } = measurement;
             println!("{}", table.markdown());
-            text += &format!("# {name}\n\nThis run measured {}.\n\n", machine.origin());
+            let Machine { commit, host, .. } = machine;
+            text += &format!("# {name}\n\nThis run measured commit {commit} on {host}.\n\n");
             text += &measurement.markdown();
             if let Some(svg) = table.plot()? {
                 write(&dir.join(format!("{name}-{number}.svg")), &svg)?;

@@ -13,6 +13,9 @@ const PAGE: &str = "docs/performance.md";
 const README: &str = "README.md";
 const UNMEASURED: &str = "Not measured";
 
+/// The names of the tables, by the host and then by the commit that measured them.
+type Origins = BTreeMap<String, BTreeMap<String, Vec<&'static str>>>;
+
 /// Writes nothing if the report cannot be rendered.
 pub(super) fn update(root: &Path, report: &Report) -> Result<()> {
     let files = render(root, report)?;
@@ -23,11 +26,12 @@ pub(super) fn update(root: &Path, report: &Report) -> Result<()> {
 /// Returns the path and the new contents of the page, its plots and the README.
 fn render(root: &Path, report: &Report) -> Result<Vec<(String, String)>> {
     let (mut page, mut readme) = (read(&root.join(PAGE))?, read(&root.join(README))?);
-    let (mut files, mut origins) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    let (mut files, mut origins) = (Vec::new(), Origins::new());
     for published in TABLES {
         let (name, mut text) = (published.name, format!("{UNMEASURED}.\n"));
         if let Some(mut measured) = report.measurements.iter().find(|it| it.name == name).cloned() {
-            origins.entry(measured.machine.origin()).or_default().push(name);
+            let commits = origins.entry(measured.machine.host.clone()).or_default();
+            commits.entry(measured.machine.commit.clone()).or_default().push(name);
             measured.table.cells.retain(|cell| (published.shows)(&cell.row));
             text = measured.markdown();
             if let Some((title, svg)) = published.plot.zip(measured.table.plot()?) {
@@ -37,14 +41,19 @@ fn render(root: &Path, report: &Report) -> Result<Vec<(String, String)>> {
         }
         replace(&mut page, name, &text)?;
     }
-    let sentences = origins.iter().map(|(origin, names)| match origins.len() {
-        1 => format!("All tables are from {origin}.\n"),
-        _ => format!("The figures for {} are from {origin}.\n", names.join(", ")),
-    });
-    replace(&mut page, "origin", &sentences.collect::<String>())?;
+    replace(&mut page, "origin", &list_origins(&origins))?;
     replace(&mut readme, "figures", &headlines(&page)?)?;
     files.extend([(PAGE.to_owned(), page), (README.to_owned(), readme)]);
     Ok(files)
+}
+
+fn list_origins(origins: &Origins) -> String {
+    let of_host = origins.iter().map(|(host, commits)| {
+        let items =
+            commits.iter().map(|(commit, names)| format!("- {commit}: {}\n", names.join(", ")));
+        format!("These commits and tables ran on {host}:\n\n{}", items.collect::<String>())
+    });
+    of_host.collect::<Vec<_>>().join("\n")
 }
 
 /// Builds the README's table from the text of the page.
