@@ -29,7 +29,7 @@ const BUSY_OPERATIONS_PER_S_MIN: u64 = 100;
 const SLOW_LINK_MIN_US: u64 = 5000;
 /// A link that has no faster peer is called slow from this round trip on.
 const SLOW_LINK_ALONE_US: u64 = 15_000;
-/// The longest round trip that is attributed to a busy CPU beyond the delays that were measured.
+/// A longer round trip gets a note, even if the waits for a CPU can explain it.
 const SCHEDULING_NOISE_MAX_US: u64 = 30_000;
 /// A connection that refuses data for this percentage of the time is saturated.
 const BACKLOG_PERCENT_MIN: u8 = 75;
@@ -272,14 +272,14 @@ pub(super) fn round_trips(report: &mut Report<'_>) {
     let delay_us = |node| evidence.probe(node).map_or(0, |probe| probe.loop_delay_us);
     // Pings run on the control plane, which can wait much longer for a core than the shard does. A
     // node that has not finished its probe may be the busiest of all.
-    let noise_us = |node: NodeId| {
-        let probe = evidence.probe(node);
-        probe.map_or(u64::MAX, |it| it.loop_delay_us.saturating_mul(OUTLIER_FACTOR))
+    let noise_us = |from: NodeId, to: NodeId| {
+        let delay_us = |node| evidence.probe(node).map_or(u64::MAX, |it| it.loop_delay_us);
+        delay_us(from).saturating_add(delay_us(to)).saturating_mul(OUTLIER_FACTOR)
     };
     let is_slow = |&&(from, to, round_trip_us): &&(NodeId, NodeId, u64)| {
         let own_us = round_trip_us.saturating_sub(delay_us(from)).saturating_sub(delay_us(to));
         let stands_out = own_us >= SLOW_LINK_MIN_US && own_us / OUTLIER_FACTOR >= best_us;
-        let floor_us = noise_us(from).saturating_add(noise_us(to)).min(SCHEDULING_NOISE_MAX_US);
+        let floor_us = noise_us(from, to).min(SCHEDULING_NOISE_MAX_US);
         let ends = [Component::Node(from), Component::Node(to)];
         (stands_out || own_us >= SLOW_LINK_ALONE_US)
             && round_trip_us >= floor_us
@@ -292,14 +292,21 @@ pub(super) fn round_trips(report: &mut Report<'_>) {
     blamed.truncate(if is_everywhere { 1 } else { blamed.len() });
     for (node, others) in blamed {
         let own = slow.iter().filter(|(from, to, _)| node == *from || node == *to);
+        let is_certain = own.clone().any(|(from, to, us)| *us >= noise_us(*from, *to));
         let round_trip = time(own.map(|(.., us)| *us).min().unwrap_or(0));
         let (name, others) = (evidence.name(node), evidence.names(others));
         let (component, ends, from) = match is_everywhere {
             true => (Component::Cluster, "between all nodes".to_owned(), String::new()),
             false => (Component::Node(node), format!("to {name}"), format!(" from {others}")),
         };
-        let summary = format!("The network {ends} is slow: a round trip{from} takes {round_trip}.");
-        let draft = Draft::new(Cause::SlowNetwork, Severity::Warning, component, summary)
+        let takes = format!("a round trip{from} takes {round_trip}");
+        let (severity, summary) = if is_certain {
+            (Severity::Warning, format!("The network {ends} is slow: {takes}."))
+        } else {
+            let doubt = "but a busy CPU can also cause that delay";
+            (Severity::Info, format!("The network {ends} may be slow: {takes}, {doubt}."))
+        };
+        let draft = Draft::new(Cause::SlowNetwork, severity, component, summary)
             .facts(measurements::round_trips(evidence))
             .facts(effect(evidence))
             .remedy(format!(

@@ -357,6 +357,28 @@ fn a_slow_link_must_stand_out_from_the_delays_of_a_busy_cpu() {
 }
 
 #[test]
+fn a_round_trip_that_the_waits_for_a_cpu_can_explain_is_only_a_note() {
+    let severity = |evidence: &Evidence| {
+        let findings = diagnose(evidence).findings;
+        findings.iter().filter(|it| it.cause == SlowNetwork).map(|it| it.severity).max()
+    };
+    for delay_us in (0..8).map(|doublings| 2000 << doublings) {
+        let mut evidence = healthy();
+        (1..=3).for_each(|number| probe(&mut evidence, number).loop_delay_us = delay_us);
+        // On a starved machine, a ping over loopback takes up to five times a shard's delay.
+        for is_slow in [|_| true, |to| to == node(2)] {
+            set_round_trips(&mut evidence, |_, to| if is_slow(to) { 5 * delay_us } else { 300 });
+            assert!(severity(&evidence) <= Some(Severity::Info), "{delay_us}");
+            let far_us = 30_000 + 10 * delay_us;
+            set_round_trips(&mut evidence, |_, to| if is_slow(to) { far_us } else { 300 });
+            assert_eq!(severity(&evidence), Some(Severity::Warning), "{delay_us}");
+        }
+        evidence.nodes.get_mut(&node(2)).unwrap().probe = None;
+        assert_eq!(severity(&evidence), Some(Severity::Info), "{delay_us}");
+    }
+}
+
+#[test]
 fn a_backlog_blames_the_network_only_if_the_receiver_has_time() {
     let mut evidence = healthy();
     trace(&mut evidence).members[2].backlog_percent = 100;
