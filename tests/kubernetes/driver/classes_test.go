@@ -62,3 +62,32 @@ func TestAClassTakesSnapshotsThatEndWithTheVolume(t *testing.T) {
 		t.Errorf("%d snapshots of the user's schedule and %d of the class's remain", mine, often)
 	}
 }
+
+func TestAClassWithAtomicPagesMountsOnlyFileSystemsThatKeepPagesWhole(t *testing.T) {
+	t.Parallel()
+	c, ctx := rig.Start(t, 3), t.Context()
+	one, other := c.Machines[0], c.Machines[1]
+	class := map[string]string{"atomicPages": "true"}
+	v := c.Create("db", 64*mib, rig.Files("ext4"), class)
+	rig.Must(t, put(one.Mount(v)+"/file", "text"))
+	one.Unmount(v)
+	file := other.Mount(v) + "/file"
+	holds(t, file, "text")
+	if used := rig.Run(t, "du", "--block-size=1K", file); !strings.HasPrefix(used, "64\t") {
+		t.Errorf("a small file does not take one cluster of 64 KiB: %s", used)
+	}
+
+	_, err := one.Controller.CreateVolume(ctx, &csi.CreateVolumeRequest{Name: "xfs", Parameters: class,
+		VolumeCapabilities: []*csi.VolumeCapability{rig.Files("xfs")}})
+	refused(t, err, codes.InvalidArgument, "atomicPages needs ext4")
+
+	plain := c.Create("plain", 64*mib, rig.Files("ext4"), nil)
+	rig.Must(t, put(one.Mount(plain)+"/file", "precious"))
+	one.Hide(plain)
+	attached, err := one.Attach(ctx, plain)
+	rig.Must(t, err)
+	converted := *plain
+	converted.Context = v.Context
+	refused(t, one.Stage(ctx, &converted, attached), codes.FailedPrecondition, "cannot have atomic pages")
+	holds(t, one.Mount(plain)+"/file", "precious")
+}
