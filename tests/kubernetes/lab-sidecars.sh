@@ -76,7 +76,7 @@ large_cluster() {
 }
 
 snapshot_crds() {
-    kubectl create -k "$(go -C "$here" list -m -f '{{.Dir}}' github.com/kubernetes-csi/external-snapshotter/client/v8)/config/crd" >/dev/null
+    kubectl create -k "$(go -C "$here/sidecars" list -m -f '{{.Dir}}' github.com/kubernetes-csi/external-snapshotter/client/v8)/config/crd" >/dev/null
     kubectl wait --for condition=Established crd --all >/dev/null
 }
 

@@ -88,7 +88,7 @@ new_cluster() {
 }
 
 add_snapshot_controller() {
-    go -C "$here/.." install github.com/kubernetes-csi/external-snapshotter/v8/cmd/{csi-snapshotter,snapshot-controller}
+    go -C "$here/../sidecars" install github.com/kubernetes-csi/external-snapshotter/v8/cmd/{csi-snapshotter,snapshot-controller}
     load_image "$(sidecar_image csi-snapshotter)" /program "$GOBIN/csi-snapshotter:program"
     load_image localhost/snapshot-controller:1 /program "$GOBIN/snapshot-controller:program"
     "$here/../snapshot-controller" >/dev/null
