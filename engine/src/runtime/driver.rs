@@ -174,7 +174,7 @@ impl ShardState {
                 // Let connections that are ready add their requests to this batch.
                 yield_to_tasks().await;
             }
-            self.turn();
+            let end = self.turn();
             if self.stopping.get() {
                 return;
             }
@@ -182,9 +182,11 @@ impl ShardState {
             yield_to_tasks().await;
             let wanted_before =
                 std::mem::replace(&mut disks_want_turn, self.devices.borrow().want_turn());
-            if disks_want_turn {
-                // A lone operation continues at once, but the sockets never miss two turns.
-                if wanted_before || self.devices.borrow().in_flight() != 1 {
+            let has_more = end != TurnEnd::Quiet;
+            if has_more || disks_want_turn {
+                // A lone operation continues at once, but the sockets never miss two turns. The runtime
+                // itself polls them only after dozens of turns, unless the shard sleeps.
+                if has_more || wanted_before || self.devices.borrow().in_flight() != 1 {
                     poll_sockets().await;
                 }
                 self.run_queue.wake();
@@ -255,7 +257,7 @@ impl ShardState {
     }
 
     /// Runs one turn and sends its output.
-    fn turn(self: &Rc<Self>) {
+    fn turn(self: &Rc<Self>) -> TurnEnd {
         let now = self.now();
         // Poll only once. Later completions wake the driver again, after the connections have run.
         self.take_completions(now.instant);
@@ -264,17 +266,16 @@ impl ShardState {
         let end = core.turn(now, &mut RuntimeIo { inner: self, devices: &mut devices });
         self.outgoing.flush();
         self.alarm.set(core.next_deadline(now));
-        match end {
-            TurnEnd::Quiet => {}
-            TurnEnd::More => self.run_queue.wake(),
-            TurnEnd::IterationLimit => {
-                tracing::error!(
-                    shard = self.siblings.index,
-                    "shard loop exceeded its iteration limit (possible livelock); this is a bug"
-                );
-                self.run_queue.wake();
-            }
+        if end == TurnEnd::IterationLimit {
+            tracing::error!(
+                shard = self.siblings.index,
+                "shard loop exceeded its iteration limit (possible livelock); this is a bug"
+            );
         }
         self.turned.notify_waiters();
+        end
     }
 }
+
+#[cfg(test)]
+mod tests;
