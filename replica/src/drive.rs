@@ -12,8 +12,8 @@ use crate::{
     },
 };
 use holdfast_io::{
-    BackendChoice, BufPool, DeviceClaim, DevicePart, Disk, ExtentPool, crashsafe, open_disk,
-    open_disk_with_log, signature::WipeConsent,
+    BackendChoice, BufPool, DeviceClaim, DevicePart, Disk, ExtentPool, crashsafe,
+    disk::KEEP_FREE_BYTES, open_disk, open_disk_with_log, signature::WipeConsent,
 };
 use holdfast_types::{DiskId, DriveId, SLOT_BYTES};
 use parking_lot::Mutex;
@@ -237,7 +237,7 @@ impl Drive {
     pub fn set_underlying_bytes(&self, bytes: u64) {
         match self.divided.as_ref().map(|it| &*it.shares) {
             Some(DriveShares { extents: Some(extents), .. }) => extents.enlarge(bytes),
-            Some(shares) => shares.set_file_system_bytes(bytes),
+            Some(shares) => shares.set_file_system_bytes(bytes.saturating_sub(KEEP_FREE_BYTES)),
             None => {}
         }
     }

@@ -113,8 +113,6 @@ impl Growth {
     /// Shrinks the steps of a drive's `parts` along with its free space. A part keeps only a few steps in reserve,
     /// so it returns the rest before another part runs out.
     pub(super) fn share(&mut self, free_slots: u64, parts: u64) {
-        // Another part has returned space.
-        self.no_space &= free_slots / parts <= self.pooled_slots;
         self.pooled_slots = free_slots / parts;
         self.step_max = (self.pooled_slots / GROWTH_DIVISOR).min(*GROWTH_SLOTS.end());
     }
@@ -171,6 +169,11 @@ impl SlotStore {
     /// Returns the size of the next growth step in slots.
     pub(crate) fn growth_step(&self) -> u64 {
         self.growth.step(self.slots())
+    }
+
+    /// Returns the fewest slots that a growth step can take.
+    pub(super) fn smallest_growth_step(&self) -> u64 {
+        if self.superblock.is_thin() { EXTENT_SLOTS } else { GROWTH_SLOTS_LAST }
     }
 
     /// Returns how many of `spare` slots must be free in the data area itself. A part grows in small

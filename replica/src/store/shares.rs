@@ -92,7 +92,8 @@ impl SlotStore {
         if !self.growth.is_running() {
             usage.slots[part] = self.slots();
         }
-        self.growth.share(free_slots.min(usage.file_system_slots), usage.slots.len() as u64);
+        let free_slots = free_slots.min(usage.file_system_slots);
+        self.growth.share(free_slots, usage.slots.len() as u64);
         if self.is_compaction_urgent() {
             self.compaction.note_urgent(self.now_ms);
         }
@@ -113,7 +114,9 @@ impl SlotStore {
             others().sum::<usize>() / (1 + others().filter(|unused| *unused == 0).count());
         drop(usage);
         self.cache.set_borrowed(borrowed);
-        if self.superblock.is_thin() && free_slots >= EXTENT_SLOTS {
+        // Between two ticks, the pool may run out and get back less than it had. Its level therefore
+        // decides, and not whether it has risen.
+        if free_slots >= self.smallest_growth_step() {
             self.retry_growth();
         }
     }

@@ -100,7 +100,11 @@ impl TestStore {
         Self::open(TestDisk::directory(0), Some(part), options())
     }
 
-    fn open(mut disk: TestDisk, mut part: Option<DevicePart>, options: DiskStoreOptions) -> Self {
+    pub(super) fn open(
+        mut disk: TestDisk,
+        mut part: Option<DevicePart>,
+        options: DiskStoreOptions,
+    ) -> Self {
         let (disk_store, report) =
             DiskStore::open(disk_of(&mut disk, &mut part), BufPool::new(0), options.clone())
                 .unwrap();
