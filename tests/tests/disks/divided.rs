@@ -153,12 +153,11 @@ fn a_divided_disk_is_added_tagged_drained_and_removed_as_one() {
     );
     assert_eq!(new["shards"], 3);
     let plan = cluster.show_at(0, &format!("disk drain {old} --dry-run"));
-    assert_eq!(
-        items(&plan["moves"])
-            .filter(|it| it["from_disk"] == old && it["to_disk"] == new["id"])
-            .count(),
-        3
-    );
+    assert!(items(&plan["moves"]).all(|it| it["from_disk"] == old && it["to_disk"] == new["id"]));
+    // Rebalancing may have begun to move a replica by itself.
+    let volume = cluster.show_at(0, "volume show demo");
+    let moved = items(&volume["replicas"]).filter(|it| it["disk"] == new["id"]).count();
+    assert!((3 - moved..=3).contains(&items(&plan["moves"]).count()), "{plan:#} {volume:#}");
     cluster.run_at(0, &format!("disk drain {old}"));
     cluster.run_at(0, &format!("disk remove {old}"));
     assert_eq!(only_disk(&cluster)["replicas"], 3);
