@@ -184,8 +184,8 @@ impl ShardState {
                 std::mem::replace(&mut disks_want_turn, self.devices.borrow().want_turn());
             let has_more = end != TurnEnd::Quiet;
             if has_more || disks_want_turn {
-                // A lone operation continues at once, but the sockets never miss two turns. The runtime
-                // itself polls them only after dozens of turns, unless the shard sleeps.
+                // A lone operation continues at once, but only for one turn. The runtime itself polls the
+                // sockets only after dozens of turns, unless the shard sleeps.
                 if has_more || wanted_before || self.devices.borrow().in_flight() != 1 {
                     poll_sockets().await;
                 }
