@@ -2,10 +2,11 @@
 
 use super::{MoveReason, ObservedState, Pass, ProposedMove, RepairPolicy, StripePlanner};
 use crate::{
-    Catalogue, Command, ReplicaMember, SchedulingState, StripeRef, TagOwner, Volume,
+    Catalogue, Command, ReplicaMember, ReplicaMove, SchedulingState, StripeRef, TagOwner, Volume,
     placement::Obstacle, planner::Refusal,
 };
 use holdfast_types::{DiskId, VolumeId, advice};
+use std::collections::BTreeSet;
 
 /// The maximum number of moves in a preview, which bounds its cost and keeps it readable.
 const MOVES_MAX: usize = 1000;
@@ -46,7 +47,10 @@ pub fn drain(
     rules: RepairPolicy,
     target: TagOwner,
 ) -> DrainPreview {
-    let preview = drain_as_observed(catalogue, observed, rules, target, Vec::new());
+    let plan = |catalogue| drain_as_observed(catalogue, observed, rules, target, Vec::new());
+    let preview = plan(catalogue);
+    let settled = without_moves(catalogue, &preview.stuck);
+    let (catalogue, preview) = settled.as_ref().map_or((catalogue, preview), |it| (it, plan(it)));
     if preview.stuck.is_empty() || catalogue.trash().next().is_none() {
         return preview;
     }
@@ -56,6 +60,31 @@ pub fn drain(
     let (catalogue, observed) =
         super::trash::emptied(catalogue, observed, rules, super::trash::Estimate::Measured);
     drain_as_observed(&catalogue, &observed, rules, target, stuck)
+}
+
+/// The catalogue without the moves and dropped replicas of the `stuck` volumes, if they have any. Those
+/// occupy a further node only for a while, so they delay a drain and do not block it.
+fn without_moves(catalogue: &Catalogue, stuck: &[(VolumeId, String)]) -> Option<Catalogue> {
+    let stuck = BTreeSet::from_iter(stuck.iter().map(|it| it.0));
+    let dropped = catalogue.dropped().filter(|it| stuck.contains(&it.stripe.volume()));
+    let gone =
+        dropped.map(|it| Command::ReplicaGone { stripe: it.stripe, replica: it.copy.replica });
+    let moves = catalogue.replica_moves().filter(|(_, it)| stuck.contains(&it.stripe.volume()));
+    let (moves, gone) = (Vec::from_iter(moves), Vec::from_iter(gone));
+    if moves.is_empty() && gone.is_empty() {
+        return None;
+    }
+    let mut settled = catalogue.clone();
+    // A volume for which the catalogue refuses a command stays stuck.
+    gone.iter().for_each(|command| drop(settled.apply(command)));
+    for (replica, ReplicaMove { stripe, .. }) in moves {
+        let cancellation = settled.stripe(stripe).and_then(|it| {
+            let to = it.set.all().find(|copy| copy.replica == replica)?.disk;
+            Some(Command::MoveReplica { stripe, generation: it.set.generation, replica, to })
+        });
+        let _ = cancellation.map(|command| settled.apply(&command));
+    }
+    Some(settled)
 }
 
 /// Plans the moves of all volumes except those that are known to be `stuck`.
@@ -113,7 +142,7 @@ fn drain_as_observed(
         found.moves.push(ProposedMove { stripe, replica, from, to, bytes, freed_bytes, why });
         after.sharing.relocate(replica, from, to);
     }
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     found.stuck.retain(|it| seen.insert(it.clone()));
     found
 }

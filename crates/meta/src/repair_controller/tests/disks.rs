@@ -206,3 +206,23 @@ fn a_new_replica_goes_only_where_its_engine_reaches() {
         assert_eq!(added, expected);
     }
 }
+
+/// A move ends by itself, so neither its two replicas nor the deletion of the old one block a drain.
+#[test]
+fn no_drain_is_reported_as_stuck_while_replicas_move_to_a_fourth_node() {
+    for seed in 1..=4 {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut world = three_nodes(rng);
+        world.add_node();
+        world.drives[3].bytes = 100 * GIB;
+        for tick in 0..100 {
+            world.tick(rng);
+            for &node in world.up.keys() {
+                let target = TagOwner::Node(node);
+                let stuck = preview::drain(&world.catalogue, &world.look(), RULES, target).stuck;
+                assert_eq!(stuck, [], "seed {seed}, tick {tick}, node {node}");
+            }
+        }
+        assert!(replicas_on(&world, world.drives[3].id) > 0 && !world.moved.is_empty());
+    }
+}
