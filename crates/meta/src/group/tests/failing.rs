@@ -71,6 +71,25 @@ async fn voters_with_slow_disks_elect_a_leader() {
     }
 }
 
+/// The other voter cannot win, and its campaigns must not keep raising the term.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_voter_with_the_longer_log_is_elected_whichever_disks_are_slow() {
+    for slow in [0..1, 1..2, 0..2] {
+        let (world, mut hosts) = registered(3, 1).await;
+        let leader = leader_of(&hosts.iter().collect::<Vec<_>>()).await.id;
+        let mut leader = hosts.remove(hosts.iter().position(|host| host.id == leader).unwrap());
+        world.isolate(&hosts[1], &[&leader, &hosts[0]]);
+        propose(&hosts[0], mark(10)).await.unwrap();
+        for host in &hosts[slow] {
+            host.group().inner.store.space_gate().delay_flushes(Duration::from_millis(250));
+        }
+        leader.stop().await;
+        world.heal();
+        propose(&hosts[0], mark(11)).await.unwrap();
+        assert_eq!(hosts[1].current_marks().await, [10, 11]);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_node_catches_up_and_reads_nothing_stale() {
     let (world, hosts) = registered(3, 1).await;
